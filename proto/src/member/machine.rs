@@ -172,6 +172,7 @@ impl Membership {
         }
         self.check_room(now, packet.header.src.peer())?;
         self.weigh(now, &packet);
+        self.greet_survivor(now, &packet);
         let before = packet.members.len();
         let members = std::mem::take(&mut packet.members);
         packet.members = members.into_iter().filter(|member| self.may_know(now, member)).collect();
@@ -188,6 +189,18 @@ impl Membership {
             self.note_news(now);
         }
         result.map_err(|_| MemberError::OutOfPlace)
+    }
+
+    /// Joins an unknown sender that speaks to the process which had this address before. foca ignores it, and where all others have
+    /// restarted nobody else tells it of us: it would find the mesh only when it has declared them down, ten seconds and more later.
+    fn greet_survivor(&mut self, now: Instant, packet: &Packet) {
+        let foca::Header { src, dst, message, .. } = &packet.header;
+        let is_for_another = dst.identity().origin() != self.identity().origin();
+        let is_unknown = self.view.get(src.peer()).is_none() && !src.leaving();
+        // Two that mistake each other must not announce themselves without end.
+        if is_for_another && is_unknown && *message != Message::Announce {
+            self.announce(now, src.identity());
+        }
     }
 
     /// Whether foca may see a record: not of a namesake, and not of one too many.

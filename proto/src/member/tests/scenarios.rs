@@ -100,6 +100,22 @@ fn a_restart_after_the_death_was_noticed_is_renamed_and_up() {
 }
 
 #[test]
+fn who_alone_survives_a_restart_of_all_others_is_met_again_within_four_seconds() {
+    for seed in 0..20 {
+        let mut mesh = Mesh::joined(4, 400 + seed);
+        // No seed of anybody's, and soon in doubt of itself, for all that it asks are gone.
+        mesh.with(3, |machine, now| machine.set_seeds(now, Vec::new()));
+        let mut others = vec![0, 1, 2];
+        for boot in [101, 102, 103] {
+            others.iter().for_each(|&peer| mesh.peers[peer].life = Life::Dead);
+            others = (0..3).map(|i| mesh.start(&format!("web-{i}"), 1_000 + i, boot)).collect();
+            others[1..].iter().for_each(|&peer| mesh.seed(peer, 1_000));
+            mesh.run_until(secs(4), Mesh::agreed).expect("met again");
+        }
+    }
+}
+
+#[test]
 fn a_stopped_process_that_continues_comes_back_with_a_higher_bump() {
     let mut mesh = Mesh::joined(5, 5);
     mesh.peers[1].life = Life::Stopped;
