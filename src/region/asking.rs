@@ -17,7 +17,7 @@ use weft_cache::{BootTime, Horizon};
 use weft_proto::id::{InvalidName, Label, Namespace, PeerId};
 use weft_proto::limits::LABEL_BYTES_MAX;
 
-use super::freshness::Claims;
+use super::freshness::{Claims, Freshness};
 use super::known::{Known, LiveGateway, NAMESPACE};
 use crate::coherence::{Ask, Behind, CacheBuilder, ConsistencyToken, HeldError, Request};
 use crate::mesh::Mesh;
@@ -30,7 +30,7 @@ const TRY_MAX: Duration = Duration::from_secs(10);
 /// What a peer asks a gateway.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Asks<'a> {
-    /// How old may be what came from this region? Answered with nanoseconds, if that is known.
+    /// How old may be what came from this region? Answered with a [`Freshness`], if that is known.
     Age(&'a str),
     /// Tell me when all that this token is about has come from its region. Answered with a token of this one.
     Arrival { token: &'a str, patience: Duration },
@@ -196,7 +196,7 @@ impl Regions {
             let via = routes.get(&region).filter(|path| path.len() > 1);
             KnownRegion {
                 gateways: gateways.iter().filter(is_connected).count(),
-                age: self.age_of(&region).await,
+                age: self.freshness(&region).await.map(|known| known.age),
                 via: via.map(|path| path[0].clone()),
                 is_paused: self.known.is_paused(&region),
                 region,
@@ -255,12 +255,17 @@ impl Regions {
         None
     }
 
-    /// How old may be what has come from a region, by the gateway that knows best: whatever one of them has published here is there for all.
-    pub(super) async fn age_of(&self, region: &str) -> Option<Duration> {
+    /// How old may be what has come from a region, by the gateway that knows best.
+    async fn freshness(&self, region: &str) -> Option<Freshness> {
         let asks = Asks::Age(region);
         let gateways = self.known.gateways(&self.mesh, region).into_iter();
-        let ages = gateways.map(|gateway| self.ask_one::<u64>(gateway.peer, &asks));
-        join_all(ages).await.into_iter().flatten().min().map(Duration::from_nanos)
+        let answers = gateways.map(|gateway| self.ask_one::<Freshness>(gateway.peer, &asks));
+        join_all(answers).await.into_iter().flatten().min_by_key(|known| known.age)
+    }
+
+    /// The same as of this call, once this peer has the records that it rests on.
+    pub(super) async fn age_of(&self, region: &str) -> Option<Duration> {
+        self.freshness(region).await?.reached(self.mesh.parts().0).await
     }
 
     async fn follow(self, regions: Vec<Label>, horizon: Weak<Horizon>) {

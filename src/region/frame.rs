@@ -105,17 +105,13 @@ pub(crate) fn in_frames(mut frames: Frames) -> impl Iterator<Item = Vec<u8>> {
 
 /// A frame that says how fresh a region is: the sender's, or another one.
 #[cfg(feature = "planted")]
-pub(crate) fn fresh((said, age): (u64, u64), region: Option<&str>) -> Frames {
-    Frames::one(&Frame::Fresh { said, age, region, carries: 0 }).expect("invariant: it is short")
-}
-
-/// What such a frame says, and of which region if not of the sender's.
-#[cfg(feature = "planted")]
-pub(crate) fn says_fresh(frame: &[u8]) -> Option<((u64, u64), Option<&str>)> {
-    match postcard::from_bytes(frame) {
-        Ok(Frame::Fresh { said, age, region, .. }) => Some(((said, age), region)),
-        _ => None,
-    }
+pub(crate) fn fresh(
+    carried: &super::Carried,
+    (said, age): (u64, u64),
+    region: Option<&str>,
+) -> Frames {
+    Frames::one(&Frame::Fresh { said, age, region, carries: carried.print() })
+        .expect("invariant: it is short")
 }
 
 /// What any bytes may do as a frame: nothing, or it comes back as it was read.

@@ -3,21 +3,25 @@
 //! In: the time by a gateway's clock, and ages. Out: moments before which everything that was published elsewhere is here.
 //!
 //! No clocks are compared. A gateway tells another region's one the time by its own clock, and hears how old that one's horizon is: once
-//! it has taken in whatever comes before that answer, it knows of a moment of its own clock. In the same way a peer asks its gateways; and
-//! once its own horizon has passed the moment at which it heard the answer, all that they had published for the other region is applied
-//! here.
+//! it has taken in whatever comes before that answer, it knows of a moment of its own clock. In the same way a peer asks its gateways. An
+//! answer counts once the peer has reached the token in it, and its own horizon has passed that moment. The horizon alone would not do:
+//! it goes on when a gateway has died with records that nobody else has.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use weft_cache::BootTime;
 use weft_proto::id::Label;
 
-use crate::coherence::{PublishError, Registry};
+use crate::coherence::{ConsistencyToken, PublishError, Registry};
 
 /// Answers that wait for this peer's own horizon.
 const CLAIMS_MAX: usize = 1_024;
+/// How long a peer waits for the records that an answer rests on. They may have died with the gateway, and then its horizon stands still
+/// for as long.
+const RECORDS_PATIENCE: Duration = Duration::from_secs(5);
 
 /// An age that was told, as this host may have measured it: clocks run at different speeds.
 pub(super) fn with_margin(age: Duration) -> Duration {
@@ -41,25 +45,50 @@ pub(crate) async fn age_here(registry: &Registry) -> Result<Option<Duration>, Pu
     Ok((proven > BootTime::NEVER).then(|| now.saturating_since(proven)))
 }
 
-/// What a gateway knows of other regions: everything that they had published before these moments is published here.
+/// What a gateway knows of other regions: everything that one had published before its moment is published here, up to its token.
 #[derive(Debug, Default)]
-pub(crate) struct Moments(Mutex<BTreeMap<Label, BootTime>>);
+pub(crate) struct Moments(Mutex<BTreeMap<Label, (BootTime, ConsistencyToken)>>);
 
 impl Moments {
-    /// A gateway of the region was `age` behind at most when it heard that it is `said` here, and all of that has come.
-    pub(crate) fn hear(&self, region: &Label, (said, age): (u64, u64), now: BootTime) {
+    /// A gateway of the region was `age` behind at most when it heard that it is `said` here, and the token covers all that came before.
+    pub(super) fn hear(
+        &self,
+        region: Label,
+        (said, age): (u64, u64),
+        token: ConsistencyToken,
+        now: BootTime,
+    ) {
         // Nobody has heard of a moment that is yet to come.
         let said = BootTime::from_nanos(said).min(now);
         let moment = before(said, with_margin(Duration::from_nanos(age)));
         let mut moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = moments.entry(region.clone()).or_insert(BootTime::ZERO);
-        *known = moment.max(*known);
+        if moments.get(&region).is_none_or(|(known, _)| *known < moment) {
+            moments.insert(region, (moment, token));
+        }
     }
 
     /// How old what is here of a region may be.
-    pub(crate) fn age(&self, region: &str, now: BootTime) -> Option<Duration> {
+    pub(super) fn freshness(&self, region: &str, now: BootTime) -> Option<Freshness> {
         let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        moments.get(region).map(|moment| now.saturating_since(*moment))
+        let (moment, token) = moments.get(region)?;
+        Some(Freshness { age: now.saturating_since(*moment), token: token.to_string() })
+    }
+}
+
+/// A gateway's answer: how old another region may be at a peer that has reached a token.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Freshness {
+    pub(crate) age: Duration,
+    token: String,
+}
+
+impl Freshness {
+    /// The age, once this peer has the records that it rests on; `None` if they don't come.
+    pub(crate) async fn reached(self, registry: &Registry) -> Option<Duration> {
+        let token = self.token.parse().ok()?;
+        let until = registry.time().now().as_nanos().saturating_add(nanos(RECORDS_PATIENCE));
+        registry.token_requests().reach(&token, BootTime::from_nanos(until)).await.ok()?;
+        Some(self.age)
     }
 }
 

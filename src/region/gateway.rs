@@ -24,7 +24,6 @@ use weft_proto::limits::LABEL_BYTES_MAX;
 use self::connection::Connection;
 use super::Carried;
 use super::asking::Regions;
-use super::freshness::Moments;
 use super::import::{Importer, Positions};
 use super::known::{Known, LiveGateway};
 use super::status::{Figures, GatewayStatus, RegionStatus};
@@ -119,7 +118,6 @@ struct Inner {
     figures: Figures,
     keys: BTreeMap<String, Key>,
     source_lag: Duration,
-    moments: Moments,
     /// By region: where those are from which this gateway imports.
     positions: Mutex<BTreeMap<Label, Positions>>,
     last_awaited: AtomicU64,
@@ -202,6 +200,7 @@ impl GatewayBuilder {
         let (registry, publisher) = mesh.parts();
         let carried = Arc::new(Carried::new(carries, publisher.hasher().clone()));
         let importer = Importer {
+            moments: Arc::default(),
             registry: Arc::clone(registry),
             publisher: publisher.clone(),
             known,
@@ -218,7 +217,6 @@ impl GatewayBuilder {
             figures: Figures::default(),
             keys,
             source_lag,
-            moments: Moments::default(),
             positions: Mutex::default(),
             last_awaited: AtomicU64::new(0),
             sessions: Mutex::default(),
@@ -307,7 +305,11 @@ impl Inner {
                 connections: with.clone().count(),
                 imports,
                 is_paused,
-                age: self.age_of(region).filter(|_| imports || !is_followed),
+                age: self
+                    .importer
+                    .freshness(region)
+                    .map(|known| known.age)
+                    .filter(|_| imports || !is_followed),
                 carries_others: with.clone().any(carries_others),
                 trouble: troubles.get(region).filter(|_| with.clone().next().is_none()).cloned(),
             }

@@ -22,6 +22,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 use super::Carried;
 use super::frame::Frame;
 use super::frame::Records;
+use super::freshness::{Freshness, Moments};
 use super::known::Known;
 use crate::coherence::{
     ConsistencyToken, HeldError, Outgoing, PublishError, Publisher, Registry, is_version, pass_on,
@@ -205,6 +206,7 @@ pub(crate) struct Importer {
     /// What the gateways of this region know of others.
     pub(crate) known: Known,
     pub(crate) carried: Arc<Carried>,
+    pub(crate) moments: Arc<Moments>,
     #[cfg(feature = "planted")]
     pub(crate) planted: super::Planted,
 }
@@ -254,8 +256,13 @@ impl Importer {
 
     /// Waits until everything that was taken in is numbered: no peer's horizon covers what waits in this one's queue, so nothing may be
     /// said of it before.
-    pub(super) async fn number_all(&self) -> Result<(), PublishError> {
-        self.registry.token_requests().issue().await.map(drop)
+    pub(super) async fn number_all(&self) -> Result<ConsistencyToken, PublishError> {
+        self.registry.token_requests().issue().await
+    }
+
+    /// How old what this gateway has from a region may be.
+    pub(crate) fn freshness(&self, region: &str) -> Option<Freshness> {
+        self.moments.freshness(region, self.registry.time().now())
     }
 
     async fn publish(
@@ -270,14 +277,17 @@ impl Importer {
             Frame::Records(said) => taking.records(said),
             Frame::Clear(names) => taking.clears(names),
             Frame::Position(cursor) => {
-                let token = self.registry.token_requests().issue().await?;
+                let token = self.number_all().await?;
                 let mut noted = format!("{} {token}", self.carried.mark(cursor));
                 from.others.iter().for_each(|other| noted += &format!(" {other}"));
                 self.known.set_position(&from.region, noted).await?;
                 return Ok(0);
             }
-            Frame::Fresh { .. } => {
-                self.number_all().await?;
+            &Frame::Fresh { said, age, region, carries } if carries == self.carried.print() => {
+                let token = self.number_all().await?;
+                if let Ok(region) = region.map_or_else(|| Ok(from.region.clone()), Label::new) {
+                    self.moments.hear(region, (said, age), token, self.registry.time().now());
+                }
                 return Ok(0);
             }
             _ => return Ok(0),

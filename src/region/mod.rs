@@ -48,9 +48,9 @@ pub(crate) use self::comparing::{Compared, OtherSide, lacks_values};
 pub(crate) use self::export::{Exporter, Source};
 pub(crate) use self::frame::any_frame;
 #[cfg(feature = "planted")]
-pub(crate) use self::frame::{Frames, fresh, in_frames, says_fresh};
+pub(crate) use self::frame::{Frames, fresh, in_frames};
 #[cfg(feature = "planted")]
-pub(crate) use self::freshness::{Claims, Moments, age_here};
+pub(crate) use self::freshness::{Claims, age_here};
 pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
 #[cfg(feature = "planted")]
 pub(crate) use self::import::{Importer, Neighbour};
@@ -113,6 +113,8 @@ pub struct Planted {
     pub fresh_early: bool,
     /// Peers take a gateway's word before they have applied what it has.
     pub hasty: bool,
+    /// Peers wait for their horizon alone, which also passes records that died with a gateway.
+    pub horizon_trusted: bool,
     /// Who begins to get the records of a region through another one goes on where that one was.
     pub others_ignored: bool,
     /// What is meant for some regions goes to all.
@@ -131,6 +133,7 @@ impl Planted {
         missing_ignored: false,
         fresh_early: false,
         hasty: false,
+        horizon_trusted: false,
         others_ignored: false,
         scopes_ignored: false,
         lacks_ignored: false,

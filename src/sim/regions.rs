@@ -2,7 +2,7 @@
 //!
 //! In: a seed. Out: findings. Each region is linked with each other one, or all with a hub. Applications write
 //! and read in all; their writes change one source and invalidate here. Gateways
-//! import whenever they like, also two at a time, while everything [goes wrong](trouble). In the end all is
+//! import whenever they like, also two at a time, while everything goes wrong. In the end all is
 //! mended, and the judge looks whether any cache has a value that is not the source's.
 
 mod claims;
@@ -14,9 +14,9 @@ mod values;
 use std::collections::VecDeque;
 use std::mem::take;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -30,22 +30,24 @@ use self::values::{Change, Compares};
 use super::campaign::caught;
 use super::draw::Draw;
 use super::options::{Note, PeerAt, StartOptions};
+use super::random_run::QUEUE_AMPLE;
 use super::world::Sim;
 use crate::coherence::{Cache, Held, Reservation};
 use crate::region::{
-    Carried, Claims, Exporter, Frames, Importer, Known, Moments, Neighbour, Source, age_here,
-    fresh, in_frames, says_fresh,
+    Carried, Claims, Exporter, Frames, Importer, Known, Neighbour, Source, age_here, fresh,
+    in_frames,
 };
 use crate::watch::{FlushCause, Flushes, Order, Part, Unpacker, WatchBatch, WatchFilter, read};
 
 pub use crate::region::Planted;
 
 /// Mechanisms that can be switched off, by name.
-pub const PLANTS: [(&str, Planted); 8] = [
+pub const PLANTS: [(&str, Planted); 9] = [
     ("position-early", Planted { position_early: true, ..Planted::NONE }),
     ("missing-ignored", Planted { missing_ignored: true, ..Planted::NONE }),
     ("fresh-early", Planted { fresh_early: true, ..Planted::NONE }),
     ("hasty", Planted { hasty: true, ..Planted::NONE }),
+    ("horizon-trusted", Planted { horizon_trusted: true, ..Planted::NONE }),
     ("others-ignored", Planted { others_ignored: true, ..Planted::NONE }),
     ("scopes-ignored", Planted { scopes_ignored: true, ..Planted::NONE }),
     ("lacks-ignored", Planted { lacks_ignored: true, ..Planted::NONE }),
@@ -89,6 +91,10 @@ const LATE_BY: Duration = Duration::from_millis(300);
 const FINDINGS_MAX: usize = 20;
 const HELD_BYTES: usize = 1 << 20;
 
+/// The keys, as applications spell them.
+static ITEMS: LazyLock<[String; KEYS]> =
+    LazyLock::new(|| std::array::from_fn(|key| format!("item-{key}")));
+
 type Task = Pin<Box<dyn Future<Output = Result<Option<String>, String>>>>;
 type Vouch = Pin<Box<dyn Future<Output = Option<Duration>>>>;
 
@@ -104,7 +110,6 @@ struct Region {
     /// Values that there is no source of.
     carts: Vec<Held<Vec<u8>>>,
     importers: Vec<Importer>,
-    moments: Vec<Moments>,
     /// By process and other region.
     claims: Vec<[Claims; REGIONS_MAX]>,
     /// Up to when each knows what had been published there, by its own clock and in virtual time.
@@ -142,6 +147,8 @@ struct Question {
     gateway: PeerAt,
     asked: BootTime,
     until: Duration,
+    /// From then on the peer waits for the records that the answer rests on.
+    answer: Option<Vouch>,
 }
 
 struct World {
@@ -177,7 +184,6 @@ impl Region {
             caches: Vec::new(),
             carts: Vec::new(),
             importers: Vec::new(),
-            moments: Vec::new(),
             claims: Vec::new(),
             known: Vec::new(),
             flushes: Vec::new(),
@@ -200,6 +206,7 @@ impl Region {
         let Life { log_age, is_strict, planted } = self.life;
         let mut options = StartOptions::new(format!("{}-{place}", self.name));
         (options.host, options.log_age, options.strict) = (Some(place), log_age, is_strict);
+        options.queue_records = QUEUE_AMPLE;
         if draw.chance(WRONG_CALENDARS) {
             options.calendar_wrong = (draw.time(CALENDARS_WRONG_BY), draw.chance(0.5));
         }
@@ -209,9 +216,15 @@ impl Region {
         let names = [NAMESPACE, values::NAMESPACE].map(ToOwned::to_owned);
         let carried = Arc::new(Carried::new(names.into(), publisher.hasher().clone()));
         let known = Known::of(self.sim.held(at, "weft.regions", HELD_BYTES));
-        self.importers.push(Importer { registry, publisher, known, carried, planted });
+        self.importers.push(Importer {
+            registry,
+            publisher,
+            known,
+            carried,
+            moments: Arc::default(),
+            planted,
+        });
         self.carts.push(self.sim.held(at, values::NAMESPACE, values::HELD_BYTES));
-        self.moments.push(Moments::default());
         self.claims.push(Default::default());
         self.known.push([(BootTime::ZERO, Duration::ZERO); REGIONS_MAX]);
         // Some say which keys they mean, and some only their hashes.
@@ -235,10 +248,16 @@ impl Region {
         self.runs(at).then_some(at)
     }
 
-    /// An application reads, and loads what is not there from its source, which is at a version now.
-    fn read(&mut self, key: &str, version: u32, now: Duration, draw: &mut Draw) {
+    /// By some chance an application reads, and loads what is not there from its source, which is at a version now.
+    fn may_read(
+        &mut self,
+        chance: f64,
+        (key, version): (&str, u32),
+        now: Duration,
+        draw: &mut Draw,
+    ) {
         let at = *draw.pick(&self.names);
-        if self.runs(at) && self.caches[at.0].get(key).is_none() {
+        if draw.chance(chance) && self.runs(at) && self.caches[at.0].get(key).is_none() {
             let reservation = self.caches[at.0].reserve(key);
             self.loads.push((now + draw.time(LOADS), at, version, reservation));
         }
@@ -322,16 +341,14 @@ impl World {
     fn apply_load(&mut self) {
         for (number, region) in self.regions.iter_mut().enumerate() {
             let key = self.draw.below(KEYS);
-            let text = format!("item-{key}");
+            let text = &ITEMS[key];
             if self.draw.chance(WRITES)
                 && let Some(writer) = region.any_writer(&mut self.draw)
             {
                 let other = (key + 1) % KEYS;
                 let cache = &region.caches[writer.0];
                 if self.draw.chance(GROUPS) {
-                    if let Ok(group) =
-                        cache.begin_write_all([&text, &format!("item-{other}")]).try_now()
-                    {
+                    if let Ok(group) = cache.begin_write_all([text, &ITEMS[other]]).try_now() {
                         self.truth[key] += 1;
                         self.truth[other] += 1;
                         drop(group); // which invalidates both
@@ -340,16 +357,14 @@ impl World {
                             self.writes.push(Write { at, region: number, key, version });
                         }
                     }
-                } else if cache.invalidate(&text).try_now().is_ok() {
+                } else if cache.invalidate(text).try_now().is_ok() {
                     self.truth[key] += 1;
                     let (at, version) = (self.now, self.truth[key]);
                     self.writes.push(Write { at, region: number, key, version });
                 }
                 region.sim.wake(writer);
             }
-            if self.draw.chance(READS) {
-                region.read(&text, self.truth[key], self.now, &mut self.draw);
-            }
+            region.may_read(READS, (text, self.truth[key]), self.now, &mut self.draw);
         }
     }
 
@@ -398,7 +413,7 @@ impl World {
         for region in &self.regions {
             for &at in &region.names {
                 for (key, &truth) in self.truth.iter().enumerate() {
-                    let found = region.caches[at.0].get(format!("item-{key}"));
+                    let found = region.caches[at.0].get(&ITEMS[key]);
                     if let Some(old) = found.filter(|&found| found != truth) {
                         let name = &region.name;
                         findings.push(format!(
@@ -462,7 +477,9 @@ mod tests {
         // It waits in the queue, as records of other regions do.
         region.caches[at.0].invalidate("item-1").try_now().expect("there is room");
         let us = Neighbour { region: Label::new("us").expect("a name"), others: [].into() };
-        let frame = in_frames(fresh((0, 0), None)).next().expect("one frame");
+        let frame = in_frames(fresh(&region.importers[at.0].carried, (0, 0), None))
+            .next()
+            .expect("one frame");
         let importer = region.importers[at.0].clone();
         let mut taken = Box::pin(importer.take_bytes(&us, &frame));
         assert!(taken.as_mut().now_or_never().is_none(), "the record has no number yet");

@@ -79,11 +79,6 @@ impl Inner {
     /// All that came before this is published here.
     pub(super) fn hear(&self, region: &Label, frame: &Frame<'_>) {
         match *frame {
-            Frame::Fresh { said, age, region: of, carries } if carries == self.carried.print() => {
-                let now = self.importer.registry.time().now();
-                let of = of.map_or_else(|| Ok(region.clone()), Label::new);
-                of.into_iter().for_each(|of| self.moments.hear(&of, (said, age), now));
-            }
             // Everything is dropped: it goes on from here.
             Frame::Clear(ref names)
                 if self.carried.all().iter().all(|name| names.contains(name)) =>
@@ -100,11 +95,6 @@ impl Inner {
         }
     }
 
-    /// How old what this gateway has from a region may be.
-    pub(super) fn age_of(&self, region: &str) -> Option<Duration> {
-        self.moments.age(region, self.importer.registry.time().now())
-    }
-
     /// Answers peers of this region.
     pub(super) async fn answer(self: Arc<Self>, mut asked: Asked) {
         let mut waiting = JoinSet::new();
@@ -116,8 +106,8 @@ impl Inner {
             let Some(question) = question else { return };
             match postcard::from_bytes(question.bytes()) {
                 Ok(Asks::Age(region)) => {
-                    let age = self.age_of(region).map(nanos);
-                    answer(question, age);
+                    let freshness = self.importer.freshness(region);
+                    answer(question, freshness);
                 }
                 Ok(Asks::Arrival { token, patience }) if waiting.len() < WAITING_MAX => {
                     let Ok(token) = token.parse() else { continue };

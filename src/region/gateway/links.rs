@@ -217,7 +217,7 @@ impl Inner {
                         tasks.spawn(async move {
                             // While it waits in the queue, it could be lost with this gateway.
                             match inner.importer.number_all().await {
-                                Ok(()) => own.send(&told).await,
+                                Ok(_) => own.send(&told).await,
                                 Err(_) => Ok(()),
                             }
                         });

@@ -74,6 +74,8 @@ const ZONES: [&str; 4] = ["a", "b", "c", ""];
 const MEET_MOST: Duration = Duration::from_secs(10);
 /// Steps of a run: thirty times what the average one takes. One that takes more has no end.
 const STEPS_MAX: u64 = 1_500_000;
+/// More than a run publishes. A queue of the usual size takes milliseconds to make.
+pub(super) const QUEUE_AMPLE: usize = 4_096;
 /// The small queue, and the small socket buffer: some ten datagrams.
 const QUEUE_TINY: usize = 16;
 const SOCKET_TINY: u32 = 16 * 1024;
@@ -224,6 +226,7 @@ impl Run {
         options.strict = self.plan.strict;
         options.log_age = self.plan.log_age;
         options.key = self.plan.sealed.then_some(KEY);
+        options.queue_records = QUEUE_AMPLE;
         if self.plan.has(FaultKind::FullQueues) {
             options.queue_records = QUEUE_TINY;
             options.socket_buffer = SOCKET_TINY;

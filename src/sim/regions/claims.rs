@@ -2,11 +2,13 @@
 //!
 //! In: questions for gateways, all the time. Out: a finding for each value that is older than what a peer claims.
 
-use std::mem::take;
+use std::mem::{replace, take};
+use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use weft_cache::BootTime;
 
-use super::{LOADS, Question, World};
+use super::{ITEMS, KEYS, LOADS, Question, World};
 use crate::sim::options::PeerAt;
 
 /// In each tick, for each region: the chance that a peer asks a gateway.
@@ -24,31 +26,58 @@ impl World {
                 if region.runs(peer) && self.draw.chance(pace) {
                     let asked = region.importers[peer.0].registry.time().now();
                     let (region, until) = (number, self.now + self.draw.time(LOADS));
-                    self.questions.push(Question { region, other, peer, gateway, asked, until });
+                    self.questions.push(Question {
+                        region,
+                        other,
+                        peer,
+                        gateway,
+                        asked,
+                        until,
+                        answer: None,
+                    });
                 }
             }
         }
-        for question in take(&mut self.questions) {
-            let sim = &self.regions[question.region].sim;
-            let is_paused = sim.is_paused(question.gateway) || sim.is_paused(question.peer);
-            if question.until > self.now || is_paused {
-                self.questions.push(question);
-                continue;
-            }
-            let other = self.regions[question.other].name.clone();
-            let region = &mut self.regions[question.region];
-            let now = region.importers[question.gateway.0].registry.time().now();
-            let age = region.moments[question.gateway.0].age(other.as_str(), now);
-            let heard = region.importers[question.peer.0].registry.time().now();
-            if let Some(age) = age.filter(|_| region.sim.is_alive(question.gateway)) {
-                region.claims[question.peer.0][question.other].hear((question.asked, heard), age);
-            }
-        }
+        let mut questions = take(&mut self.questions);
+        questions.retain_mut(|question| self.go_on_asking(question));
+        self.questions = questions;
         for number in 0..count {
             for at in self.regions[number].names.clone() {
                 (0..count).for_each(|other| self.check_claim(number, at, other));
             }
         }
+    }
+
+    /// Returns false when the question is over. Answers cross splits: a small packet may get through where records are lost.
+    fn go_on_asking(&mut self, question: &mut Question) -> bool {
+        let &mut Question { peer, gateway, other, asked, .. } = question;
+        let region = &self.regions[question.region];
+        if question.until > self.now || region.sim.is_paused(peer) || region.sim.is_paused(gateway)
+        {
+            return true;
+        }
+        let is_new = question.answer.is_none();
+        let answer = question.answer.get_or_insert_with(|| {
+            let told = region.importers[gateway.0].freshness(self.regions[other].name.as_str());
+            let told = told.filter(|_| region.sim.is_alive(gateway));
+            let registry = Arc::clone(&region.importers[peer.0].registry);
+            let waits = !(self.planted.hasty || self.planted.horizon_trusted);
+            Box::pin(
+                async move { if waits { told?.reached(&registry).await } else { Some(told?.age) } },
+            )
+        });
+        let region = &mut self.regions[question.region];
+        let Some(age) = answer.now_or_never() else {
+            if is_new {
+                region.sim.wake(peer);
+            }
+            return true;
+        };
+        if let Some(age) = age {
+            let heard = region.importers[peer.0].registry.time().now();
+            region.claims[peer.0][other].hear((asked, heard), age);
+        }
+        false
     }
 
     fn check_claim(&mut self, number: usize, at: PeerAt, other: usize) {
@@ -66,8 +95,12 @@ impl World {
         let known = self.now.saturating_sub(registry.time().now().saturating_since(moment));
         let before = &mut region.known[at.0][other];
         *before = (moment.max(before.0), known.max(before.1));
-        for write in self.writes.iter().filter(|write| write.region == other && write.at < known) {
-            let found = region.caches[at.0].get(format!("item-{}", write.key));
+        let writes =
+            self.writes.iter().rev().filter(|write| write.region == other && write.at < known);
+        // The last write of a key asks the most.
+        let mut looked_at = [false; KEYS];
+        for write in writes.filter(|write| !replace(&mut looked_at[write.key], true)) {
+            let found = region.caches[at.0].get(&ITEMS[write.key]);
             if let Some(old) = found.filter(|&found| found < write.version) {
                 self.findings.push(format!(
                     "{} {at:?} has {old} of item-{}, and knows what was published before {known:?}: {} was at {:?}",

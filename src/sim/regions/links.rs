@@ -54,8 +54,6 @@ pub(super) struct Link {
     /// When what arrives.
     pub(super) pipe: VecDeque<(Duration, Vec<u8>)>,
     pub(super) task: Option<Task>,
-    /// What is known once that is done: of which region, and what was said of it.
-    pub(super) hears: Option<(Label, (u64, u64))>,
     pub(super) late_until: Duration,
     /// Nothing that is sent arrives earlier.
     pub(super) stalls_until: Duration,
@@ -92,7 +90,6 @@ impl World {
             exports: None,
             pipe,
             task,
-            hears: None,
             late_until: Duration::ZERO,
             stalls_until: Duration::ZERO,
             said,
@@ -141,10 +138,6 @@ impl World {
                 let std::task::Poll::Ready(done) = polled else { break };
                 link.task = None;
                 let Ok(done) = done else { return false };
-                if let Some((of, says)) = link.hears.take() {
-                    let now = self.regions[to].importers[importer.0].registry.time().now();
-                    self.regions[to].moments[importer.0].hear(&of, says, now);
-                }
                 if link.exports.is_none() {
                     let carried = &self.regions[from].importers[exporter.0].carried;
                     let cursor = done.and_then(|text| carried.read_mark(&text));
@@ -168,10 +161,6 @@ impl World {
             self.hear_of_values(link, &frame);
             let into = self.regions[to].importers[importer.0].clone();
             let neighbour = self.neighbour(from, &link.others);
-            if let Some((says, of)) = says_fresh(&frame) {
-                let of = of.map(|of| Label::new(of).expect("invariant: a name"));
-                link.hears = Some((of.unwrap_or_else(|| neighbour.region.clone()), says));
-            }
             link.task = Some(Box::pin(async move {
                 let taken = into.take_bytes(&neighbour, &frame).await;
                 taken.map(|_| None).map_err(|error| error.to_string())
@@ -211,7 +200,7 @@ impl World {
             if let std::task::Poll::Ready(age) = polled {
                 if let Some(age) = age {
                     let age = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
-                    exports.promise(&mut source, fresh((*said, age), None));
+                    exports.promise(&mut source, fresh(&carried, (*said, age), None));
                     let now = region.importers[exporter.0].registry.time().now();
                     for &other in &link.others {
                         let (known, _) = region.known[exporter.0][other];
@@ -219,7 +208,7 @@ impl World {
                             let age = now.saturating_since(known).as_nanos();
                             let age = u64::try_from(age).unwrap_or(u64::MAX);
                             let name = self.regions[other].name.as_str();
-                            exports.promise(&mut source, fresh((*said, age), Some(name)));
+                            exports.promise(&mut source, fresh(&carried, (*said, age), Some(name)));
                         }
                     }
                 }

@@ -85,9 +85,7 @@ impl World {
             region.sim.wake(writer);
         }
         for region in &mut self.regions {
-            if self.draw.chance(READS) {
-                region.read(&scope.key, scope.version, self.now, &mut self.draw);
-            }
+            region.may_read(READS, (&scope.key, scope.version), self.now, &mut self.draw);
         }
     }
 
