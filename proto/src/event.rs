@@ -92,6 +92,8 @@ pub struct Planted {
     pub adopted_confirmed: bool,
     /// The records of a group leave in a batch each.
     pub groups_cut: bool,
+    /// Questions how fresh this peer is wait for its urgent records only.
+    pub queue_ignored: bool,
     /// A process that goes on where another was does not catch up first.
     pub saved_is_trusted: bool,
 }

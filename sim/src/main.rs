@@ -22,6 +22,9 @@ use weft::sim::{Pair, Plant};
 
 use crate::output::{BROKEN, FAILED, Format};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Play meshes in virtual time, with everything going wrong that can; exit 1 if a promise breaks.
 #[derive(Debug, Parser)]
 #[command(

@@ -20,7 +20,7 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         let result = if is_found { "found" } else { "NOT FOUND" };
         output::write(&format!("{name:<20} {result} within {count} seeds\n"))
     };
-    for plant in Plant::ALL {
+    for plant in Plant::ALL.into_iter().filter(|plant| !plant.is_scripted()) {
         let results = campaign::run(&first(SEEDS)?, Some(plant), |_| {});
         report(plant.name(), SEEDS, !results.failed.is_empty())?;
     }

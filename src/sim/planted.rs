@@ -2,6 +2,8 @@
 
 use weft_proto::event::Planted;
 
+use crate::coherence::HeldPlanted;
+
 /// A mechanism that is switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plant {
@@ -61,11 +63,25 @@ pub enum Plant {
     SeenNotShown,
     /// Whoever adds to a merged value takes over the shares of others, as they may do with its own.
     SharesOfOthers,
+    /// A peer says how fresh it is once its urgent records are numbered, whatever waits in the other lane.
+    QueueIgnored,
+    /// What a peer had applied before it opened a namespace counts as reflected by its values.
+    AdoptedIsSeen,
+    /// A record sets its value though the holder has seen it before.
+    SeenNotAsked,
+    /// A holder is taken to have seen what it applies only after it has shown its values.
+    SeenLate,
+    /// What any holder has seen counts as seen by the one that is compared with.
+    SeenUnited,
+    /// A holder copies values, but neither the greatest version nor the last clear.
+    ClearNotCopied,
+    /// A holder takes itself for whole while no other one has said that it is.
+    WholeUnasked,
 }
 
 impl Plant {
     /// All of them.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 35] = [
         Self::BeaconsOff,
         Self::DigestsOff,
         Self::FenceOff,
@@ -94,6 +110,13 @@ impl Plant {
         Self::GoneIsSeen,
         Self::SeenNotShown,
         Self::SharesOfOthers,
+        Self::QueueIgnored,
+        Self::AdoptedIsSeen,
+        Self::SeenNotAsked,
+        Self::SeenLate,
+        Self::SeenUnited,
+        Self::ClearNotCopied,
+        Self::WholeUnasked,
     ];
 
     /// Its name on the command line.
@@ -128,13 +151,44 @@ impl Plant {
             Self::GoneIsSeen => "gone-is-seen",
             Self::SeenNotShown => "seen-not-shown",
             Self::SharesOfOthers => "shares-of-others",
+            Self::QueueIgnored => "queue-ignored",
+            Self::AdoptedIsSeen => "adopted-is-seen",
+            Self::SeenNotAsked => "seen-not-asked",
+            Self::SeenLate => "seen-late",
+            Self::SeenUnited => "seen-united",
+            Self::ClearNotCopied => "clear-not-copied",
+            Self::WholeUnasked => "whole-unasked",
         }
+    }
+
+    /// Whether random runs show it too rarely, so that a script among the tests plays it.
+    #[must_use]
+    pub const fn is_scripted(self) -> bool {
+        matches!(
+            self,
+            Self::QueueIgnored | Self::SeenNotAsked | Self::ClearNotCopied | Self::WholeUnasked
+        )
     }
 
     /// Whether it shows only where peers hold values.
     #[must_use]
-    pub const fn is_of_holders(self) -> bool {
-        matches!(self, Self::GoneIsSeen | Self::SeenNotShown | Self::SharesOfOthers)
+    pub fn is_of_holders(self) -> bool {
+        Self::in_holder(Some(self)) != HeldPlanted::default()
+    }
+
+    /// What it means for a holder.
+    pub(super) fn in_holder(plant: Option<Self>) -> HeldPlanted {
+        HeldPlanted {
+            gone_counts_as_seen: plant == Some(Self::GoneIsSeen),
+            no_context: plant == Some(Self::SeenNotShown),
+            takes_all_shares: plant == Some(Self::SharesOfOthers),
+            adopted_counts_as_seen: plant == Some(Self::AdoptedIsSeen),
+            seen_not_asked: plant == Some(Self::SeenNotAsked),
+            seen_late: plant == Some(Self::SeenLate),
+            seen_united: plant == Some(Self::SeenUnited),
+            clear_not_copied: plant == Some(Self::ClearNotCopied),
+            whole_unasked: plant == Some(Self::WholeUnasked),
+        }
     }
 
     /// What it means for a node.
@@ -150,6 +204,7 @@ impl Plant {
             marks_confirmed: plant == Some(Self::MarksConfirmed),
             adopted_confirmed: plant == Some(Self::AdoptedConfirmed),
             groups_cut: plant == Some(Self::GroupsCut),
+            queue_ignored: plant == Some(Self::QueueIgnored),
             saved_is_trusted: plant == Some(Self::SavedIsTrusted),
         }
     }

@@ -17,8 +17,6 @@ use super::options::{Note, PeerAt};
 #[cfg(feature = "planted")]
 use super::planted::Plant;
 use super::wire::Wire;
-#[cfg(feature = "planted")]
-use crate::coherence::HeldPlanted;
 use crate::coherence::{PublishQueue, Publisher, Registry};
 use crate::peer::{Driver, Event, Peer};
 #[cfg(feature = "planted")]
@@ -42,7 +40,7 @@ const COSTLY_EVERY: u64 = 256;
 pub(super) struct Datagram {
     pub(super) from: SocketAddr,
     pub(super) via: Via,
-    pub(super) bytes: Rc<Vec<u8>>,
+    pub(super) bytes: Rc<[u8]>,
 }
 
 /// What has arrived and was not taken yet.
@@ -84,7 +82,8 @@ pub(super) struct Process {
 struct Hands<'a> {
     at: PeerAt,
     host: usize,
-    clock: &'a SharedClock,
+    /// A turn takes no time.
+    now: Now,
     inbox: &'a mut Inbox,
     wire: &'a mut Wire,
     notes: &'a mut Vec<Note>,
@@ -94,7 +93,7 @@ struct Hands<'a> {
 
 impl Driver for Hands<'_> {
     fn now(&self) -> Now {
-        self.clock.now()
+        self.now
     }
 
     /// One buffer for what comes by either way, in the order in which it came.
@@ -203,11 +202,7 @@ impl Process {
         self.optimistic = plant == Some(Plant::HorizonOptimistic);
         self.peer.applies_late = plant == Some(Plant::AppliesLate);
         self.peer.ignores_broad = plant == Some(Plant::BroadIgnored);
-        self.peer.holder.planted = HeldPlanted {
-            gone_counts_as_seen: plant == Some(Plant::GoneIsSeen),
-            no_context: plant == Some(Plant::SeenNotShown),
-            takes_all_shares: plant == Some(Plant::SharesOfOthers),
-        };
+        self.peer.holder.planted = Plant::in_holder(plant);
     }
 
     /// Looks up the addresses of its seeds.
@@ -226,8 +221,8 @@ impl Process {
     pub(super) fn turn(&mut self, at: PeerAt, wire: &mut Wire, notes: &mut Vec<Note>) {
         self.registry.decode();
         let Self { peer, clock, inbox, host, .. } = self;
-        let host = *host;
-        let mut hands = Hands { at, host, clock, inbox, wire, notes, taken: 0, left: false };
+        let (host, now) = (*host, clock.now());
+        let mut hands = Hands { at, host, now, inbox, wire, notes, taken: 0, left: false };
         peer.turn(&mut hands);
         let (taken, left) = (hands.taken, hands.left);
         self.left |= left;

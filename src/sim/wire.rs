@@ -90,13 +90,10 @@ impl Wire {
     /// Sends one packet to its receivers.
     pub(super) fn send(&mut self, from: usize, to: &Destination, packet: &[u8]) {
         self.fold(self.now ^ (from as u64) << 48);
-        for chunk in packet.chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            self.fold(u64::from_le_bytes(word));
-        }
+        // The seal at its end depends on all of its bytes.
+        self.fold(packet.last_chunk().map_or(0, |seal| u64::from_le_bytes(*seal)));
         self.sent_by[from] += to.receivers();
-        let packet = Rc::new(packet.to_vec());
+        let packet = Rc::from(packet);
         match to {
             Destination::One(to) => self.send_to(from, *to, Via::Unicast, &packet),
             Destination::Many(receivers) => {
@@ -113,7 +110,7 @@ impl Wire {
         }
     }
 
-    fn send_to(&mut self, from: usize, to: SocketAddr, via: Via, packet: &Rc<Vec<u8>>) {
+    fn send_to(&mut self, from: usize, to: SocketAddr, via: Via, packet: &Rc<[u8]>) {
         self.totals.packets += 1;
         self.totals.bytes += packet.len() as u64;
         let Some(host) = self.host_of(to) else { return };
@@ -124,7 +121,7 @@ impl Wire {
                 Some(bit) => {
                     let mut bytes = packet.to_vec();
                     bytes[bit / 8] ^= 1 << (bit % 8);
-                    Rc::new(bytes)
+                    Rc::from(bytes)
                 }
                 None => Rc::clone(packet),
             };

@@ -14,7 +14,8 @@ use crate::sync::INTERLEAVED;
 use crate::sync::atomic::AtomicU64;
 
 /// From this size on a block is mapped. A process has some 65,000 mappings, so small ones are not.
-const MAPPED_MIN: usize = 64 << 10;
+/// A campaign of the simulator makes hundreds of caches a second, and clears their tables faster than it maps them.
+const MAPPED_MIN: usize = if cfg!(campaign) { 1 << 20 } else { 64 << 10 };
 
 /// What is valid when all of its bytes are zero, and needs no drop.
 ///

@@ -15,6 +15,9 @@ use crate::wire::section::{
     Listing, Pull, SECTION_HEADER_BYTES,
 };
 
+/// Most sections are shorter, and are written without growing.
+const SECTION_BYTES_USUAL: usize = 128;
+
 /// One section and where it goes.
 #[derive(Debug)]
 pub(super) struct Outgoing {
@@ -41,7 +44,7 @@ impl Control {
             self.dropped += 1;
             return;
         }
-        let mut section = Vec::new();
+        let mut section = Vec::with_capacity(SECTION_BYTES_USUAL);
         fill(&mut section);
         self.sections.push_back(Outgoing { to, section, alone: false, key: None });
     }

@@ -19,6 +19,8 @@ impl Node {
     /// vouches for may be newer than the truth. Questions how fresh this peer is are answered once
     /// so many records were published: a driver that never calls this proves nothing to others.
     pub fn handle_queued(&mut self, now: Now, queued: [usize; Priority::COUNT]) {
+        #[cfg(feature = "planted")]
+        let queued = if self.config.planted.queue_ignored { [0, queued[1]] } else { queued };
         self.horizon.replies.queued(now.at, queued);
     }
 

@@ -155,7 +155,8 @@ impl Node {
             return;
         }
         let since = now.at - TRAILER_RECENT;
-        let heads: Vec<_> = self.streams.moved_since(since, fit.min(TRAILER_HEADS_MAX)).collect();
+        let mut heads = Vec::with_capacity(TRAILER_HEADS_MAX);
+        heads.extend(self.streams.moved_since(since, fit.min(TRAILER_HEADS_MAX)));
         if !heads.is_empty() {
             self.sending.trailer_at = now.at;
             Heads::new(0, &heads).put(buf);

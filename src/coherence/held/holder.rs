@@ -97,9 +97,7 @@ impl Holder {
                 #[cfg_attr(not(feature = "planted"), expect(unused_mut, reason = "planted below"))]
                 let mut holding = Holding::new(space, node, now);
                 #[cfg(feature = "planted")]
-                {
-                    holding.planted = self.planted;
-                }
+                holding.plant(self.planted, node);
                 self.holdings.insert(name, holding);
             }
         }

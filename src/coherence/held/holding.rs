@@ -8,6 +8,8 @@
 
 mod apply;
 mod copies;
+#[cfg(feature = "planted")]
+mod planted;
 
 use self::copies::Copies;
 use std::collections::BTreeMap;
@@ -134,7 +136,7 @@ pub(super) struct Holding {
     pieces: Pieces,
     copies: Copies,
     #[cfg(feature = "planted")]
-    pub(super) planted: super::Planted,
+    planted: super::Planted,
 }
 
 impl Holding {
@@ -325,6 +327,8 @@ impl Holding {
     }
 
     fn answered(&mut self, node: &mut Node, now: Instant, says: Says) {
+        #[cfg(feature = "planted")]
+        let says = self.mishear(says);
         let Some(round) = &mut self.round else { return };
         let goes_on = match says {
             Says::Over { .. } => {
@@ -363,14 +367,12 @@ impl Holding {
     }
 
     fn take_over(&mut self, hashes: (u64, u64), entries: Vec<Entry>) {
+        #[cfg(feature = "planted")]
+        self.mistake_shown();
         let Some(round) = &mut self.round else { return };
         self.greatest =
             entries.iter().map(|entry| entry.stamp.version).fold(self.greatest, u64::max);
         let changed = &mut self.changed;
-        #[cfg(feature = "planted")]
-        if self.planted.no_context {
-            round.shown = Seen::default();
-        }
         self.space
             .map
             .join(hashes, entries, (&mut self.seen, &round.shown), |hash| changed.push(hash));
@@ -554,6 +556,10 @@ impl Holding {
 
     /// Whether it is the first holder of all: nobody else can be whole.
     fn is_first(&self, node: &Node, now: Instant) -> bool {
+        #[cfg(feature = "planted")]
+        if self.planted.whole_unasked && !self.met_whole {
+            return true;
+        }
         let own = node.origin().peer;
         let quiet = match (node.joined(), node.expects_others()) {
             (true, _) => FIRST_AFTER,

@@ -215,6 +215,9 @@ impl Leaf {
 #[derive(Debug)]
 pub(super) struct Map {
     leaves: Box<[RwLock<Leaf>]>,
+    /// A bit for each leaf that was ever written to. In a small map most never are, and walks pass them without their locks.
+    /// Relaxed: entries are read under the lock, and a reader that knows of a write sees the bit that was set before it.
+    used: [AtomicU64; LEAVES / 64],
     /// What has this version or a lower one is gone.
     cleared: AtomicU64,
     count: AtomicUsize,
@@ -238,6 +241,7 @@ impl Map {
     pub(super) fn new(history: Option<History>) -> Self {
         Self {
             leaves: (0..LEAVES).map(|_| RwLock::default()).collect(),
+            used: [const { AtomicU64::new(0) }; LEAVES / 64],
             cleared: AtomicU64::new(0),
             count: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -264,11 +268,18 @@ impl Map {
         self.cleared.load(Relaxed)
     }
 
+    fn is_used(&self, leaf: usize) -> bool {
+        self.used[leaf / 64].load(Relaxed) & (1 << (leaf % 64)) != 0
+    }
+
     fn read(&self, leaf: usize) -> RwLockReadGuard<'_, Leaf> {
         self.leaves[leaf].read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self, leaf: usize) -> RwLockWriteGuard<'_, Leaf> {
+        if !self.is_used(leaf) {
+            self.used[leaf / 64].fetch_or(1 << (leaf % 64), Relaxed);
+        }
         self.leaves[leaf].write().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -357,7 +368,7 @@ impl Map {
         }
         self.history.iter().for_each(|history| history.note_clear(version));
         let mut gone = Vec::new();
-        for at in 0..LEAVES {
+        for at in (0..LEAVES).filter(|&at| self.is_used(at)) {
             let mut leaf = self.write(at);
             let (gone_here, kept): (Vec<_>, Vec<_>) = mem::take(&mut leaf.entries)
                 .into_iter()
@@ -374,7 +385,7 @@ impl Map {
     /// the latter.
     pub(super) fn sweep(&self, leaves: impl Iterator<Item = usize>, now: u64) -> Vec<Dot> {
         let mut forgotten = Vec::new();
-        for at in leaves {
+        for at in leaves.filter(|&at| self.is_used(at)) {
             if self.read(at).entries.iter().all(|entry| entry.ends > now) {
                 continue;
             }
@@ -410,7 +421,7 @@ impl Map {
         let mut theirs = theirs.into_iter().peekable();
         for at in leaf_of(lo)..=leaf_of(hi) {
             let last = hashes_of(at).1;
-            if self.read(at).entries.is_empty() && theirs.peek().is_none_or(|one| one.hash > last) {
+            if !self.is_used(at) && theirs.peek().is_none_or(|one| one.hash > last) {
                 continue;
             }
             let mut leaf = self.write(at);
@@ -450,7 +461,7 @@ impl Map {
 
     /// The print of a leaf.
     pub(super) fn print(&self, leaf: usize) -> u64 {
-        self.read(leaf).print
+        if self.is_used(leaf) { self.read(leaf).print } else { 0 }
     }
 
     /// Shows what is there from a hash on, hash by hash, while `take` says yes; nothing behind `hi`.
@@ -460,7 +471,7 @@ impl Map {
         now: u64,
         mut take: impl FnMut(u64, &[Entry]) -> bool,
     ) {
-        for at in leaf_of(lo)..=leaf_of(hi) {
+        for at in (leaf_of(lo)..=leaf_of(hi)).filter(|&at| self.is_used(at)) {
             let leaf = self.read(at);
             let from = leaf.entries.partition_point(|entry| entry.hash < lo);
             let mut rest = leaf.entries[from..].iter().peekable();

@@ -81,7 +81,7 @@ pub use self::write::HeldWrite;
 
 /// Mechanisms that are switched off, to prove that whoever checks a mesh would notice.
 #[cfg(feature = "planted")]
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Planted {
     /// Records that can't be had any more count as seen.
     pub(crate) gone_counts_as_seen: bool,
@@ -89,6 +89,18 @@ pub(crate) struct Planted {
     pub(crate) no_context: bool,
     /// Whoever adds to a value takes over the shares of others too.
     pub(crate) takes_all_shares: bool,
+    /// What a peer had applied before it opened a namespace counts as reflected by its values.
+    pub(crate) adopted_counts_as_seen: bool,
+    /// A record sets its value though the holder has seen it before.
+    pub(crate) seen_not_asked: bool,
+    /// A holder is taken to have seen what it applies only after it has shown its values.
+    pub(crate) seen_late: bool,
+    /// What any holder has seen counts as seen by the one that is compared with.
+    pub(crate) seen_united: bool,
+    /// A holder copies values, but neither the greatest version nor the last clear.
+    pub(crate) clear_not_copied: bool,
+    /// A holder takes itself for whole while no other one has said that it is.
+    pub(crate) whole_unasked: bool,
 }
 
 /// When a value expires that lives for so long, in nanoseconds on this process's clock; with 0 never.

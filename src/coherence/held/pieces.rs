@@ -58,10 +58,8 @@ impl Pieces {
         }
         if into.pieces.iter().all(Option::is_some) {
             let text = self.remove(at);
-            return (
-                Some((text.last, text.pieces.into_iter().flatten().flatten().collect())),
-                false,
-            );
+            let pieces: Vec<_> = text.pieces.into_iter().flatten().collect();
+            return (Some((text.last, pieces.concat())), false);
         }
         let is_full = self.bytes > BYTES_MAX;
         if is_full {

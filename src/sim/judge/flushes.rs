@@ -65,19 +65,19 @@ impl Judge {
 
     /// Whether a process flushed what a write could have touched, after it was published and by some time.
     pub(super) fn is_flushed(&self, known: &Known, write: &Write, by: Duration) -> bool {
-        let counts =
-            |(order, at, _): &&(u64, Duration, ShardSet)| *order > write.order && *at <= by;
-        let mut all = ShardSet::NONE;
-        for (.., shards) in known.flushed.iter().filter(counts) {
-            all = all.union(shards);
-        }
+        let later = known.flushed.iter().rev().take_while(|(order, ..)| *order > write.order);
+        let mut flushed = later.filter(|(_, at, _)| *at <= by).map(|(.., shards)| shards);
         match write.what {
-            What::Key(key, _) => all.contains(shard_of(KeyHash(self.hashes[key as usize]))),
+            What::Key(key, _) => {
+                let shard = shard_of(KeyHash(self.hashes[key as usize]));
+                flushed.any(|shards| shards.contains(shard))
+            }
             // Whoever misses it copies what came of it.
             What::Held => true,
             // What drops nothing, as a keep-alive, can be missed.
             What::Broad(_, place) => {
-                all.is_all() || self.broad[place as usize].iter().all(|&then| then == 0)
+                self.broad[place as usize].iter().all(|&then| then == 0)
+                    || flushed.fold(ShardSet::NONE, |all, shards| all.union(shards)).is_all()
             }
         }
     }

@@ -124,8 +124,10 @@ impl HeldValues {
         shown: &BTreeMap<Vec<u8>, u32>,
     ) -> Option<String> {
         let survives = |write: &&Write| live.iter().any(|at| write.known_to.contains(at));
+        let keys: BTreeMap<u32, &Vec<u8>> =
+            shown.iter().map(|(key, &number)| (number, key)).collect();
         for (place, seen) in &self.deleted {
-            if let Some((key, number)) = shown.iter().find(|(_, number)| seen.contains(number))
+            if let Some((number, key)) = seen.iter().find_map(|number| keys.get_key_value(number))
                 && survives(&&self.writes[place])
             {
                 let key = String::from_utf8_lossy(key);
@@ -134,26 +136,28 @@ impl HeldValues {
                 ));
             }
         }
-        for (key, number) in shown {
-            if !self.writes.values().any(|write| write.number == Some(*number)) {
-                let key = String::from_utf8_lossy(key);
-                return Some(format!("value {number} of {key} was never written"));
-            }
+        let stamps = self.writes.values().filter_map(|write| Some((write.number?, write.stamp)));
+        let stamps: BTreeMap<u32, _> = stamps.collect();
+        if let Some((number, key)) = keys.iter().find(|(number, _)| !stamps.contains_key(number)) {
+            let key = String::from_utf8_lossy(key);
+            return Some(format!("value {number} of {key} was never written"));
         }
-        let keys: BTreeSet<&Vec<u8>> =
-            self.writes.values().filter_map(|write| write.key.as_ref()).collect();
-        for key in keys {
-            let about = |write: &&Write| write.key.as_ref().is_none_or(|of| of == key);
-            let newest = self.writes.values().filter(about).filter(survives);
-            let Some(newest) = newest.max_by_key(|write| write.stamp) else { continue };
+        let (mut by_key, mut clears) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for write in self.writes.values() {
+            write
+                .key
+                .as_ref()
+                .map_or(&mut clears, |key| by_key.entry(key).or_default())
+                .push(write);
+        }
+        for (key, writes) in by_key {
+            let about = || writes.iter().chain(&clears).copied();
+            let newest = about().filter(survives).max_by_key(|write| write.stamp);
+            let Some(newest) = newest else { continue };
             let Some(wanted) = newest.number else { continue };
             // What only the dead have applied may have been copied from them.
-            let version = shown.get(key).and_then(|number| {
-                let of = |write: &&Write| write.number == Some(*number);
-                self.writes.values().find(of).map(|write| write.stamp)
-            });
-            let is_deleted_by_dead =
-                || self.writes.values().filter(about).any(|write| write.stamp > newest.stamp);
+            let version = shown.get(key).map(|number| stamps[number]);
+            let is_deleted_by_dead = || about().any(|write| write.stamp > newest.stamp);
             if version < Some(newest.stamp) && !is_deleted_by_dead() {
                 let key = String::from_utf8_lossy(key);
                 return Some(format!("value {wanted} of {key} is lost; shown is {version:?}"));
@@ -204,8 +208,8 @@ impl Texts {
                 pieces.insert(place, (seq, text.to_vec()));
                 if pieces.len() == usize::from(of) {
                     let last = pieces.values().map(|(seq, _)| *seq).max();
-                    let text: Vec<u8> =
-                        pieces.values().flat_map(|(_, text)| text).copied().collect();
+                    let text =
+                        pieces.values().map(|(_, text)| &text[..]).collect::<Vec<_>>().concat();
                     let record = ValueRecord::read(&text).expect("invariant: whole again");
                     visit(last.unwrap_or_default(), &record);
                 }

@@ -63,14 +63,15 @@ impl Run {
             let next = self.sim.now() + LOOK_EVERY;
             self.play(next);
             let now = self.sim.now();
-            let (is_whole, is_sought) = (self.is_whole(), self.is_anything_sought());
-            if is_whole && !is_sought {
+            if !self.is_anything_sought() && self.is_whole() {
                 let since = *well_since.get_or_insert(now);
                 if now >= since + STEADY {
                     self.healed_after = since - mended;
                     break;
                 }
-            } else if now > mended + if is_whole || forgets { GIVE_UP_MOST } else { HEAL_MOST } {
+            } else if now > mended + GIVE_UP_MOST
+                || (now > mended + HEAL_MOST && !forgets && !self.is_whole())
+            {
                 self.healed_after = now - mended;
                 self.accuse();
                 break;

@@ -136,6 +136,8 @@ impl Holding {
         };
         let reflects = self.round.as_ref().is_some_and(|round| round.reflects(held_under, dot));
         let is_seen = self.seen.contains(dot) || reflects;
+        #[cfg(feature = "planted")]
+        let is_seen = is_seen && !self.planted.seen_not_asked;
         let (stamp, now) = (Stamp { version: record.version, origin: dot.origin }, now.as_nanos());
         let entry = |tags: Tags<'_>, value, ends| {
             let content = Content { key: record.key, share: &[], tags: tags.as_bytes(), value };
