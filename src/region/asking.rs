@@ -196,7 +196,7 @@ impl Regions {
             let via = routes.get(&region).filter(|path| path.len() > 1);
             KnownRegion {
                 gateways: gateways.iter().filter(is_connected).count(),
-                age: self.freshness(&region).await.map(|known| known.age),
+                age: self.freshness(&region).await.map(|known| known.age()),
                 via: via.map(|path| path[0].clone()),
                 is_paused: self.known.is_paused(&region),
                 region,
@@ -256,16 +256,17 @@ impl Regions {
     }
 
     /// How old may be what has come from a region, by the gateway that knows best.
-    async fn freshness(&self, region: &str) -> Option<Freshness> {
+    pub(super) async fn freshness(&self, region: &str) -> Option<Freshness> {
         let asks = Asks::Age(region);
         let gateways = self.known.gateways(&self.mesh, region).into_iter();
         let answers = gateways.map(|gateway| self.ask_one::<Freshness>(gateway.peer, &asks));
-        join_all(answers).await.into_iter().flatten().min_by_key(|known| known.age)
+        join_all(answers).await.into_iter().flatten().min_by_key(Freshness::age)
     }
 
     /// The same as of this call, once this peer has the records that it rests on.
-    pub(super) async fn age_of(&self, region: &str) -> Option<Duration> {
-        self.freshness(region).await?.reached(self.mesh.parts().0).await
+    async fn age_of(&self, region: &str) -> Option<Duration> {
+        let known = self.freshness(region).await?;
+        known.reach(self.mesh.parts().0).await.map(|_| known.age())
     }
 
     async fn follow(self, regions: Vec<Label>, horizon: Weak<Horizon>) {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use weft_cache::BootTime;
-use weft_proto::id::Label;
+use weft_proto::id::{Label, Origin, Seq};
 
 use crate::coherence::{ConsistencyToken, PublishError, Registry};
 
@@ -22,6 +22,9 @@ const CLAIMS_MAX: usize = 1_024;
 /// How long a peer waits for the records that an answer rests on. They may have died with the gateway, and then its horizon stands still
 /// for as long.
 const RECORDS_PATIENCE: Duration = Duration::from_secs(5);
+/// How long answers name the last records of a gateway that another one has taken over from. By then each peer has them, or has given
+/// them up and flushed, which takes two minutes at most.
+const CARRIERS_KEPT: Duration = Duration::from_secs(180);
 
 /// An age that was told, as this host may have measured it: clocks run at different speeds.
 pub(super) fn with_margin(age: Duration) -> Duration {
@@ -43,6 +46,28 @@ pub(crate) async fn age_here(registry: &Registry) -> Result<Option<Duration>, Pu
     registry.token_requests().issue().await?;
     let (proven, now) = (registry.horizon().proven(), registry.time().now());
     Ok((proven > BootTime::NEVER).then(|| now.saturating_since(proven)))
+}
+
+/// The streams of this region that carry what a gateway has imported, the latest first: its own, and those of the gateways before it. A
+/// token of all writers would name streams whose gaps have nothing to do with other regions.
+#[derive(Debug, Default)]
+pub(crate) struct Carriers(Mutex<Vec<(Origin, Seq, BootTime)>>);
+
+impl Carriers {
+    /// What is imported rests on these records too. Returns a token for all that it rests on.
+    pub(super) fn add(&self, marks: &[(Origin, Seq)], now: BootTime) -> ConsistencyToken {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|&(.., since)| now.saturating_since(since) < CARRIERS_KEPT);
+        for &(origin, seq) in marks.iter().rev() {
+            let known = all.iter().position(|&(other, ..)| other == origin);
+            let seq = known.map_or(seq, |at| all.remove(at).1.max(seq));
+            all.insert(0, (origin, seq, now));
+        }
+        let token = ConsistencyToken::new(all.iter().map(|&(origin, seq, _)| (origin, seq)));
+        // No more than a token holds.
+        all.truncate(token.marks().len());
+        token
+    }
 }
 
 /// What a gateway knows of other regions: everything that one had published before its moment is published here, up to its token.
@@ -71,24 +96,29 @@ impl Moments {
     pub(super) fn freshness(&self, region: &str, now: BootTime) -> Option<Freshness> {
         let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (moment, token) = moments.get(region)?;
-        Some(Freshness { age: now.saturating_since(*moment), token: token.to_string() })
+        Some(Freshness { age_ns: nanos(now.saturating_since(*moment)), token: token.to_string() })
     }
 }
 
 /// A gateway's answer: how old another region may be at a peer that has reached a token.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Freshness {
-    pub(crate) age: Duration,
+    age_ns: u64,
     token: String,
 }
 
 impl Freshness {
-    /// The age, once this peer has the records that it rests on; `None` if they don't come.
-    pub(crate) async fn reached(self, registry: &Registry) -> Option<Duration> {
+    /// How old the region may be at the gateway.
+    pub(crate) const fn age(&self) -> Duration {
+        Duration::from_nanos(self.age_ns)
+    }
+
+    /// Waits until this peer has the records that the age rests on, and returns their token; `None` if they don't come.
+    pub(crate) async fn reach(&self, registry: &Registry) -> Option<ConsistencyToken> {
         let token = self.token.parse().ok()?;
         let until = registry.time().now().as_nanos().saturating_add(nanos(RECORDS_PATIENCE));
         registry.token_requests().reach(&token, BootTime::from_nanos(until)).await.ok()?;
-        Some(self.age)
+        Some(token)
     }
 }
 
@@ -112,5 +142,22 @@ impl Claims {
     pub(crate) fn proven(&mut self, own: BootTime) -> Option<BootTime> {
         let holds = self.waiting.partition_point(|(heard, _)| *heard <= own);
         self.waiting.drain(..holds).map(|(_, moment)| moment).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::id::{Boot, PeerId};
+
+    use super::*;
+
+    #[test]
+    fn the_records_of_an_earlier_gateway_are_named_for_some_minutes() {
+        let mark = |peer, seq| (Origin { peer: PeerId(peer), boot: Boot(1) }, Seq(seq));
+        let second = |at| BootTime::from_nanos(nanos(Duration::from_secs(at)));
+        let carriers = Carriers::default();
+        carriers.add(&[mark(1, 70), mark(2, 9)], second(0));
+        assert_eq!(carriers.add(&[mark(2, 5)], second(150)).marks(), [mark(2, 9), mark(1, 70)]);
+        assert_eq!(carriers.add(&[mark(2, 12)], second(200)).marks(), [mark(2, 12)]);
     }
 }

@@ -200,6 +200,7 @@ impl GatewayBuilder {
         let (registry, publisher) = mesh.parts();
         let carried = Arc::new(Carried::new(carries, publisher.hasher().clone()));
         let importer = Importer {
+            carriers: Arc::default(),
             moments: Arc::default(),
             registry: Arc::clone(registry),
             publisher: publisher.clone(),
@@ -308,7 +309,7 @@ impl Inner {
                 age: self
                     .importer
                     .freshness(region)
-                    .map(|known| known.age)
+                    .map(|known| known.age())
                     .filter(|_| imports || !is_followed),
                 carries_others: with.clone().any(carries_others),
                 trouble: troubles.get(region).filter(|_| with.clone().next().is_none()).cloned(),

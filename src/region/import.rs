@@ -22,7 +22,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 use super::Carried;
 use super::frame::Frame;
 use super::frame::Records;
-use super::freshness::{Freshness, Moments};
+use super::freshness::{Carriers, Freshness, Moments};
 use super::known::Known;
 use crate::coherence::{
     ConsistencyToken, HeldError, Outgoing, PublishError, Publisher, Registry, is_version, pass_on,
@@ -206,6 +206,7 @@ pub(crate) struct Importer {
     /// What the gateways of this region know of others.
     pub(crate) known: Known,
     pub(crate) carried: Arc<Carried>,
+    pub(crate) carriers: Arc<Carriers>,
     pub(crate) moments: Arc<Moments>,
     #[cfg(feature = "planted")]
     pub(crate) planted: super::Planted,
@@ -255,9 +256,16 @@ impl Importer {
     }
 
     /// Waits until everything that was taken in is numbered: no peer's horizon covers what waits in this one's queue, so nothing may be
-    /// said of it before.
+    /// said of it before. Returns a token for all that is imported.
     pub(super) async fn number_all(&self) -> Result<ConsistencyToken, PublishError> {
-        self.registry.token_requests().issue().await
+        let token = self.registry.token_requests().issue().await?;
+        let own = token.marks().get(..1).unwrap_or_default();
+        Ok(self.carriers.add(own, self.registry.time().now()))
+    }
+
+    /// This gateway goes on from what another one has imported, up to a token that is reached here.
+    pub(super) fn take_over(&self, token: &ConsistencyToken) {
+        self.carriers.add(token.marks(), self.registry.time().now());
     }
 
     /// How old what this gateway has from a region may be.
@@ -350,7 +358,9 @@ impl Importer {
         let now = Duration::from_nanos(self.registry.time().now().as_nanos());
         let until = u64::try_from((now + CATCHES_UP).as_nanos()).unwrap_or(u64::MAX);
         let reached = self.registry.token_requests().reach(&token, BootTime::from_nanos(until));
-        reached.await.is_ok().then(|| cursor.to_owned())
+        reached.await.ok()?;
+        self.take_over(&token);
+        Some(cursor.to_owned())
     }
 }
 

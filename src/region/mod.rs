@@ -113,8 +113,6 @@ pub struct Planted {
     pub fresh_early: bool,
     /// Peers take a gateway's word before they have applied what it has.
     pub hasty: bool,
-    /// Peers wait for their horizon alone, which also passes records that died with a gateway.
-    pub horizon_trusted: bool,
     /// Who begins to get the records of a region through another one goes on where that one was.
     pub others_ignored: bool,
     /// What is meant for some regions goes to all.
@@ -133,7 +131,6 @@ impl Planted {
         missing_ignored: false,
         fresh_early: false,
         hasty: false,
-        horizon_trusted: false,
         others_ignored: false,
         scopes_ignored: false,
         lacks_ignored: false,

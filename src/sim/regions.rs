@@ -42,12 +42,11 @@ use crate::watch::{FlushCause, Flushes, Order, Part, Unpacker, WatchBatch, Watch
 pub use crate::region::Planted;
 
 /// Mechanisms that can be switched off, by name.
-pub const PLANTS: [(&str, Planted); 9] = [
+pub const PLANTS: [(&str, Planted); 8] = [
     ("position-early", Planted { position_early: true, ..Planted::NONE }),
     ("missing-ignored", Planted { missing_ignored: true, ..Planted::NONE }),
     ("fresh-early", Planted { fresh_early: true, ..Planted::NONE }),
     ("hasty", Planted { hasty: true, ..Planted::NONE }),
-    ("horizon-trusted", Planted { horizon_trusted: true, ..Planted::NONE }),
     ("others-ignored", Planted { others_ignored: true, ..Planted::NONE }),
     ("scopes-ignored", Planted { scopes_ignored: true, ..Planted::NONE }),
     ("lacks-ignored", Planted { lacks_ignored: true, ..Planted::NONE }),
@@ -221,6 +220,7 @@ impl Region {
             publisher,
             known,
             carried,
+            carriers: Arc::default(),
             moments: Arc::default(),
             planted,
         });
@@ -267,7 +267,7 @@ impl Region {
     fn look(&mut self) {
         self.sim.take_notes(&mut self.notes);
         for note in &self.notes {
-            self.astray.look(&self.sim, note);
+            self.astray.look(&self.sim, &self.name, note);
             if let Note::Flushed(at, flush) = note
                 && flush.ends
             {
@@ -468,6 +468,31 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+    use crate::sim::tests::holding::finish;
+
+    /// A gateway publishes a record, says that another region is fresh, and dies. Whether another peer takes its word.
+    fn is_believed(is_record_lost: bool) -> bool {
+        let life = Life { log_age: None, is_strict: false, planted: Planted::NONE };
+        let mut region = Region::new("eu", (1, 3), life, &mut Draw::new(1));
+        let (gateway, peer) = (region.names[0], region.names[1]);
+        region.sim.mend();
+        region.sim.run_for(Duration::from_secs(3));
+        region.sim.split(&[0], &[1, 2], is_record_lost);
+        region.caches[gateway.0].invalidate("item-1").try_now().expect("there is room");
+        let importer = &region.importers[gateway.0];
+        let us = Neighbour { region: Label::new("us").expect("a name"), others: [].into() };
+        let frame = in_frames(fresh(&importer.carried, (0, 0), None)).next().expect("one frame");
+        finish(&mut region.sim, gateway, importer.take_bytes(&us, &frame)).expect("it is taken");
+        let told = importer.freshness("us").expect("it knows");
+        region.sim.crash(gateway);
+        finish(&mut region.sim, peer, told.reach(&region.importers[peer.0].registry)).is_some()
+    }
+
+    #[test]
+    fn no_region_counts_as_fresh_by_records_that_died_with_a_gateway() {
+        assert!(is_believed(false));
+        assert!(!is_believed(true));
+    }
 
     #[test]
     fn no_region_counts_as_fresh_before_what_came_from_it_is_numbered() {

@@ -1,6 +1,7 @@
 //! Fixed seeds hold and replay. `weft-sim plants` shows that bugs on purpose are found.
 
-mod holding;
+pub(super) mod holding;
+mod planted;
 mod scenarios;
 mod watching;
 

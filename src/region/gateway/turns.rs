@@ -165,8 +165,9 @@ impl Inner {
         let (now, regions) = (self.importer.registry.time().now(), self.regions());
         let mut since = now;
         for other in &from.others {
-            let age = regions.age_of(other.as_str()).await?;
-            since = before(now, with_margin(age)).min(since);
+            let known = regions.freshness(other.as_str()).await?;
+            self.importer.take_over(&known.reach(&self.importer.registry).await?);
+            since = before(now, with_margin(known.age())).min(since);
         }
         if from.others.is_empty() {
             return None;

@@ -61,10 +61,11 @@ impl World {
             let told = region.importers[gateway.0].freshness(self.regions[other].name.as_str());
             let told = told.filter(|_| region.sim.is_alive(gateway));
             let registry = Arc::clone(&region.importers[peer.0].registry);
-            let waits = !(self.planted.hasty || self.planted.horizon_trusted);
-            Box::pin(
-                async move { if waits { told?.reached(&registry).await } else { Some(told?.age) } },
-            )
+            let is_hasty = self.planted.hasty;
+            Box::pin(async move {
+                let told = told?;
+                (is_hasty || told.reach(&registry).await.is_some()).then(|| told.age())
+            })
         });
         let region = &mut self.regions[question.region];
         let Some(age) = answer.now_or_never() else {

@@ -12,6 +12,8 @@ struct Reader<'a> {
     unpacker: &'a mut Unpacker,
     /// The log is yet to answer.
     is_late: bool,
+    /// Logs keep everything, and nobody has died.
+    has_all: bool,
 }
 
 impl Source for Reader<'_> {
@@ -19,6 +21,8 @@ impl Source for Reader<'_> {
         let Region { sim, flushes, .. } = self.region;
         loop {
             if let Some(part) = self.order.next_part() {
+                let is_needless = self.has_all && !matches!(part, Part::Batch(..));
+                assert!(!is_needless, "another region is flushed though all is there: {part:?}");
                 return Some(part);
             }
             if self.is_late {
@@ -184,7 +188,13 @@ impl World {
         if is_late && order.cursor().is_none() {
             return; // nothing is said before the log has said where it begins
         }
-        let mut source = Reader { region, at: exporter, order, unpacker, is_late };
+        let has_all = region.life.log_age.is_none()
+            && region
+                .names
+                .iter()
+                .enumerate()
+                .all(|(place, &at)| at.0 == place && region.sim.is_alive(at));
+        let mut source = Reader { region, at: exporter, order, unpacker, is_late, has_all };
         let may_say = importer_runs && link.said.is_none() && link.vouches.is_none();
         if may_say && self.draw.chance(self.pace(SAYS)) {
             let said = self.regions[to].importers[importer.0].registry.time().now();

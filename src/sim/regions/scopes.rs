@@ -43,10 +43,18 @@ impl Astray {
         Self { keys, unpacker: Unpacker::new(hasher()), found }
     }
 
-    pub(super) fn look(&mut self, sim: &Sim, note: &Note) {
+    pub(super) fn look(&mut self, sim: &Sim, here: &Label, note: &Note) {
         if let Note::Issued(at, arrival) = note {
             let batch = self.unpacker.unpack(sim.node(*at), arrival, 0, true);
             self.found.extend(batch.hashes.iter().filter(|hash| self.keys.contains(hash)));
+            // So a record crosses fewer links than there are regions.
+            for run in &batch.runs {
+                let via = run.via.iter().flat_map(|via| via.iter().map(Label::as_str));
+                let way: Vec<&str> =
+                    run.region.as_deref().into_iter().chain(via).chain([here.as_str()]).collect();
+                let regions: BTreeSet<_> = way.iter().collect();
+                assert_eq!(regions.len(), way.len(), "a record went in a circle: {way:?}");
+            }
         }
     }
 }

@@ -16,7 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const LIMIT: usize = 64 << 20;
 
 /// Plays on until what an application waits for is there.
-fn finish<F: Future>(sim: &mut Sim, at: PeerAt, future: F) -> F::Output {
+pub(in crate::sim) fn finish<F: Future>(sim: &mut Sim, at: PeerAt, future: F) -> F::Output {
     finish_all(sim, [at], future)
 }
 
@@ -38,17 +38,17 @@ fn finish_all<F: Future, const N: usize>(
 }
 
 /// Has an application write, and waits until its peer shows it.
-fn write(sim: &mut Sim, at: PeerAt, write: HeldWrite<'_>) -> Result<(), HeldError> {
+pub(super) fn write(sim: &mut Sim, at: PeerAt, write: HeldWrite<'_>) -> Result<(), HeldError> {
     finish(sim, at, write.into_future())
 }
 
 #[expect(clippy::unwrap_used, reason = "a test")]
-fn set(sim: &mut Sim, at: PeerAt, held: &Held<Vec<u8>>, key: &str, value: &str) {
+pub(super) fn set(sim: &mut Sim, at: PeerAt, held: &Held<Vec<u8>>, key: &str, value: &str) {
     write(sim, at, held.set(key, &value.into())).unwrap();
 }
 
 #[expect(clippy::unwrap_used, reason = "a test")]
-fn get(held: &Held<Vec<u8>>, key: &str) -> Option<String> {
+pub(super) fn get(held: &Held<Vec<u8>>, key: &str) -> Option<String> {
     held.get(key).unwrap().map(|value| String::from_utf8(value).unwrap())
 }
 
@@ -115,6 +115,23 @@ fn what_was_deleted_behind_a_split_stays_deleted_and_what_was_written_stays() {
         let found = ["both", "left", "stays", "right"].map(|key| get(held, key));
         let found = found.each_ref().map(Option::as_deref);
         assert_eq!(found, [Some("c"), None, Some("old"), Some("new")], "the later write of both");
+    }
+}
+
+#[test]
+fn a_split_of_a_day_brings_back_nothing_and_loses_nothing() {
+    let (mut sim, peers, held) = holders(["a", "b"]);
+    set(&mut sim, peers[0], &held[0], "deleted", "old");
+    sim.run_for(SECOND);
+    sim.split(&[0], &[1], true);
+    write(&mut sim, peers[0], held[0].delete("deleted")).unwrap();
+    set(&mut sim, peers[1], &held[1], "written", "new");
+    sim.run_for(25 * 3_600 * SECOND);
+    sim.mend();
+    sim.run_until("they have met again", 60 * SECOND, Sim::agree);
+    sim.run_for(10 * SECOND);
+    for held in &held {
+        assert_eq!([get(held, "deleted"), get(held, "written")], [None, Some("new".to_owned())]);
     }
 }
 
