@@ -37,7 +37,7 @@ Examples:
   weft-sim --seeds 100000 --output json      many
   weft-sim --seeds 1 --from 4711             one again, exactly
   weft-sim --plant fence-off --seeds 32      a bug on purpose: exit 1 when it is found
-  weft-sim plants                            all of them: exit 1 when one is not
+  weft-sim plants                            one after another: exit 1 when one is not
   weft-sim regions --seeds 1000              two meshes with gateways between them
   weft-sim scale --peers 5,50,500            what a mesh costs as it grows
 

@@ -91,6 +91,24 @@ async fn a_peer_that_writes_values_in_another_way_is_refused_and_told_who_disagr
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_with_a_tenth_of_the_memory_is_refused_and_the_others_go_on() {
+    const BYTES: usize = 100 << 20;
+    let first = start(peer("limits", "first")).await;
+    let seed = first.status().addr.to_string();
+    let meshes = [first, start(peer("limits", "small").seed(seed)).await];
+    all_see_each_other(&meshes).await;
+    let open = |mesh: &Mesh, bytes| mesh.held::<String>("carts", Raw).limit_bytes(bytes).open();
+    let held = open(&meshes[0], BYTES).await.expect("a free name");
+    let small = tokio::time::timeout(SOON, open(&meshes[1], BYTES / 10)).await;
+    let small = small.expect("it is told soon");
+    assert!(
+        matches!(small, Err(HeldError::Limit { theirs, .. }) if theirs == BYTES as u64),
+        "{small:?}"
+    );
+    held.set("ann", &"3 apples".to_owned()).await.expect("there is room");
+}
+
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Cart {
     items: Vec<(String, u32)>,
