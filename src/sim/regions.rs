@@ -242,6 +242,15 @@ impl Region {
         self.sim.is_alive(at) && !self.sim.is_paused(at)
     }
 
+    /// Whether any gateway can go on from any cursor: logs keep everything, nobody has died, and the gateways' calendars agree, by which
+    /// one tells whether a cursor is older than itself.
+    fn has_all(&self) -> bool {
+        let calendar = |at: &PeerAt| self.sim.time_at(*at).wall;
+        self.life.log_age.is_none()
+            && self.sim.processes.iter().all(|process| process.alive)
+            && self.names[..self.gateways].iter().all(|at| calendar(at) == calendar(&self.names[0]))
+    }
+
     /// A peer that no fault kills: what only a killed process knew is lost with it.
     fn any_writer(&self, draw: &mut Draw) -> Option<PeerAt> {
         let at = *draw.pick(&self.names[self.gateways..]);

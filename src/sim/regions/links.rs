@@ -12,7 +12,7 @@ struct Reader<'a> {
     unpacker: &'a mut Unpacker,
     /// The log is yet to answer.
     is_late: bool,
-    /// Logs keep everything, and nobody has died.
+    /// See [`Region::has_all`].
     has_all: bool,
 }
 
@@ -188,12 +188,7 @@ impl World {
         if is_late && order.cursor().is_none() {
             return; // nothing is said before the log has said where it begins
         }
-        let has_all = region.life.log_age.is_none()
-            && region
-                .names
-                .iter()
-                .enumerate()
-                .all(|(place, &at)| at.0 == place && region.sim.is_alive(at));
+        let has_all = region.has_all();
         let mut source = Reader { region, at: exporter, order, unpacker, is_late, has_all };
         let may_say = importer_runs && link.said.is_none() && link.vouches.is_none();
         if may_say && self.draw.chance(self.pace(SAYS)) {
