@@ -165,6 +165,16 @@ fn resident() -> anyhow::Result<f64> {
     Ok(kib.parse::<f64>()? * 1024.0)
 }
 
+/// Bytes of memory that one more holder takes for the values.
+async fn copy_bytes(seed: &Mesh) -> anyhow::Result<f64> {
+    let mesh = join("weighed", Some(seed)).await?;
+    let before = resident()?;
+    let _copy = hold(&mesh).await?;
+    let bytes = resident()? - before;
+    mesh.leave().await;
+    Ok(bytes)
+}
+
 /// Nanoseconds of one read, the least of some rounds.
 fn read_time(mut read: impl FnMut(u64)) -> f64 {
     let round = |read: &mut dyn FnMut(u64)| {
@@ -203,6 +213,9 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     if let Some(lacks) = copies.iter().find(|copy| copy.len() as u64 != entries) {
         bail!("{} of {entries} values arrived", lacks.len());
     }
+    // Before any copy is dropped: its memory would be used again, or given back meanwhile.
+    let own = f64::from(options.bytes) + size_of::<u64>() as f64;
+    let entry_bytes = copy_bytes(&first).await? / entries as f64 - own;
     // What follows is measured beside one other peer.
     drop(copies);
     for other in others.drain(1..) {
@@ -213,14 +226,12 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         tokio::task::spawn_blocking(move || replicas::writes_per_second(entries, &value, OTHERS));
     let redis_writes_per_second = redis.await??;
     let third = join("third", Some(&first)).await?;
-    let (before, begin) = (resident()?, Instant::now());
+    let begin = Instant::now();
     let copy = hold(&third).await?;
     let copied_per_second = entries as f64 / begin.elapsed().as_secs_f64();
     if copy.len() as u64 != entries {
         bail!("{} of {entries} values were copied", copy.len());
     }
-    let own = f64::from(options.bytes) + size_of::<u64>() as f64;
-    let entry_bytes = (resident()? - before) / entries as f64 - own;
     let value: Arc<[u8]> = vec![7; options.bytes.into()].into();
     for number in 0..HOT_KEYS {
         users.reserve(key(number)).fill(Arc::clone(&value));
