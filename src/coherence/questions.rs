@@ -280,7 +280,7 @@ impl Questions {
     pub(super) fn drive(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
         let own = node.origin();
         for ask in std::mem::take(&mut self.new) {
-            self.last += 1;
+            self.last = self.last.max(first_number(node)) + 1;
             let due = now + AGAIN;
             if ask.to == own.peer {
                 let (of, bytes) = ((own, self.last), ask.question.clone());
@@ -451,6 +451,13 @@ impl Asked {
         let bytes = u32::try_from(self.got.len()).expect("invariant: at most BYTES_MAX");
         say(node, self.ask.to, &self.ask.namespace, &Says::Has { number, bytes });
     }
+}
+
+/// Where the numbers of this process's questions begin: at random, with room above. Answers go to a peer's name, so one for an earlier
+/// process can arrive here, and it may be the value of any other key.
+fn first_number(node: &Node) -> u64 {
+    let random = node.config().sender.first_chunk().expect("invariant: it has 16 bytes");
+    u64::from_le_bytes(*random) >> 1
 }
 
 /// It may get lost, as any packet.

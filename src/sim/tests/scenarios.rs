@@ -36,6 +36,39 @@ fn applied(sim: &Sim, at: PeerAt, origin: Origin) -> u64 {
     sim.node(at).applied_of(origin).0
 }
 
+#[cfg(feature = "regions")]
+#[test]
+fn an_answer_for_an_earlier_process_is_not_taken_by_the_next_one() {
+    use tokio::sync::oneshot;
+    use weft_proto::id::Namespace;
+
+    use crate::coherence::{Ask, Request};
+
+    let (mut sim, [a, b]) = mesh(1, ["a", "b"]);
+    let users = sim.cache::<u32>(a, "users");
+    let mut asked = users.questions();
+    let mut ask = |sim: &mut Sim, at: PeerAt| {
+        let (answer, answered) = oneshot::channel();
+        let (to, namespace) = (sim.node(a).origin().peer, Namespace::new("users").unwrap());
+        let ask = Ask { to, namespace, question: b"who?".into(), answer };
+        assert!(sim.processes[at.0].registry.token_requests().ask(Request::Ask(ask)));
+        sim.wake(at);
+        sim.run_for(SECOND / 10);
+        (asked.try_recv().unwrap(), answered)
+    };
+    let (earlier, _) = ask(&mut sim, b);
+    sim.crash(b);
+    let b = sim.start_with(StartOptions { host: Some(1), ..StartOptions::new("b") });
+    sim.run_until("they have met again", 10 * SECOND, Sim::agree);
+    let (next, mut answered) = ask(&mut sim, b);
+    for (question, answer) in [(earlier, "Ann"), (next, "Bob")] {
+        question.answer(answer.into());
+        sim.wake(a);
+        sim.run_for(SECOND / 10);
+    }
+    assert_eq!(answered.try_recv().unwrap(), b"Bob");
+}
+
 #[test]
 fn a_peer_whose_calendar_is_an_hour_behind_still_hears_of_the_dead() {
     let (mut sim, [a, b, c]) = mesh_with(1, ["a", "b", "c"], |options| {
