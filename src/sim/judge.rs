@@ -18,7 +18,7 @@ pub(super) mod shares;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use weft_proto::event::Arrival;
+use weft_proto::event::{Arrival, FlushReason};
 use weft_proto::id::{KeyHasher, Namespace, Origin};
 use weft_proto::member::MemberEvent;
 use weft_proto::range_set::RangeSet;
@@ -155,6 +155,10 @@ pub(super) struct Judge {
     pub(super) lost: u64,
     /// Flushes of joiners, and of ranges that nobody had.
     pub(super) flushes: [u64; 2],
+    /// Those of the second kind, but for the flushes of peers that were cut off with joiners.
+    pub(super) avoidable_flushes: u64,
+    /// The ranges that peers are flushing for.
+    flushing: Vec<(PeerAt, FlushReason)>,
     pub(super) stale: u64,
     pub(super) findings: Vec<String>,
 }
@@ -200,6 +204,8 @@ impl Judge {
             restored: 0,
             lost: 0,
             flushes: [0; 2],
+            avoidable_flushes: 0,
+            flushing: Vec::new(),
             stale: 0,
             findings: Vec::new(),
         }

@@ -8,16 +8,44 @@ use std::time::Duration;
 use weft_proto::event::{Flush, FlushReason};
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
+use weft_proto::wire::section::StreamRange;
 
 use super::{Judge, Known, What, Write};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 
+/// Whether a peer has company, and all of it is past the start of a range without having the record. So it is
+/// for one that is cut off with joiners: they took the stream up later, and will never fetch what was before.
+fn is_out_of_reach(sim: &Sim, at: PeerAt, range: StreamRange) -> bool {
+    let members = sim.live_at(at);
+    let others = sim.live().filter(|&other| other != at).map(|other| sim.node(other));
+    let mut company = others.filter(|node| members.contains(&node.origin())).peekable();
+    let StreamRange { origin, lo, .. } = range;
+    company.peek().is_some()
+        && company
+            .all(|node| node.held_of(origin) >= lo && node.logged(origin, lo, lo).next().is_none())
+}
+
 impl Judge {
-    pub(super) fn flushed(&mut self, sim: &Sim, at: PeerAt, flush: &Flush) {
+    /// A flush is judged at its first part, when it was decided, and counted at its last.
+    fn count_flush(&mut self, sim: &Sim, at: PeerAt, flush: &Flush) {
+        let this = (at, flush.reason);
+        if !self.flushing.contains(&this) {
+            self.flushing.push(this);
+            self.avoidable_flushes += u64::from(match flush.reason {
+                FlushReason::Joined => false,
+                FlushReason::Gone(range) => !is_out_of_reach(sim, at, range),
+                _ => true,
+            });
+        }
         if flush.ends {
+            self.flushing.retain(|other| *other != this);
             self.flushes[usize::from(flush.reason != FlushReason::Joined)] += 1;
         }
+    }
+
+    pub(super) fn flushed(&mut self, sim: &Sim, at: PeerAt, flush: &Flush) {
+        self.count_flush(sim, at, flush);
         let named = flush.now.within().find(|(name, _)| **name == self.namespace);
         let shards = named.map_or(ShardSet::NONE, |(_, shards)| *shards);
         let shards = shards.union(flush.now.everywhere());

@@ -165,7 +165,7 @@ impl Run {
         self.read_everything();
     }
 
-    /// While nobody dies or leaves, and logs hold all, no range is given up. Where a namesake appears, though, and the process before it
+    /// While nobody dies or leaves, and logs hold all, no range is given up that a member in reach can supply. Where a namesake appears, though, and the process before it
     /// can't be reached, that one counts as gone with all that it alone has.
     pub(super) fn look_for_needless_flushes(&mut self) {
         let has = |kinds: &[FaultKind]| kinds.iter().any(|&kind| self.plan.has(kind));
@@ -173,7 +173,7 @@ impl Run {
         let may = self.plan.log_age.is_some()
             || has(&[FaultKind::Crash, FaultKind::Restart, FaultKind::Leave])
             || (has(&[FaultKind::Namesake]) && has(&away));
-        let flushes = self.judge.flushes[1];
+        let flushes = self.judge.avoidable_flushes;
         if flushes > 0 && !may {
             self.judge.find(&self.sim, &format!("{flushes} flushes, though all was there"));
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use weft_proto::id::Origin;
 use weft_proto::limits::BEACON_DELAYS;
+use weft_proto::stream::JOIN_PULL_RECORDS_MAX;
 
 use crate::coherence::{AckError, EntryOptions, Written};
 use crate::sim::{Note, PeerAt, Sim, StartOptions};
@@ -284,6 +285,25 @@ fn who_is_heard_but_hears_nothing_finds_all_it_missed_when_it_can() {
     let gone = |_: &Sim| (0..100).all(|n| users[1].get(format!("{n}")).is_none());
     sim.run_until("all are gone", 3 * SECOND, gone);
     assert_eq!(sim.node(c).stats().flushes.iter().sum::<u64>(), 0, "the logs had it all");
+}
+
+#[test]
+fn who_is_left_with_a_joiner_does_not_wait_for_what_that_one_has_skipped() {
+    let (mut sim, [a, b]) = mesh(9, ["a", "b"]);
+    let users = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+    assert!(users[1].reserve("0").fill(0));
+    sim.split(&[1], &[0, 2], true);
+    for n in 0..=JOIN_PULL_RECORDS_MAX {
+        users[0].invalidate(n.to_string()).try_now().unwrap();
+    }
+    sim.run_for(10 * SECOND);
+    let (joiner, origin) = (sim.start("c"), sim.node(a).origin());
+    let is_past = |sim: &Sim| sim.node(joiner).held_of(origin).0 > JOIN_PULL_RECORDS_MAX;
+    sim.run_until("it has joined", 10 * SECOND, is_past);
+    sim.crash(a);
+    assert_eq!(users[1].get("0"), Some(0));
+    sim.mend();
+    sim.run_until("the old value is gone", 25 * SECOND, |_| users[1].get("0").is_none());
 }
 
 #[test]
