@@ -100,9 +100,12 @@ done
 until_done "that us has everything" "$weft" regions wait us --agent "${http[eu-3]}"
 
 dropped() { grep -o ' key #[0-9a-f]*' "$dir/$1.seen" | sort -u; }
-all_seen() { (($(dropped us-3 | wc -l) >= keys)); }
-until_done "that the watchers have seen it" eval '(($(dropped eu-3 | wc -l) >= keys))'
-for ((look = 0; look < 50; look++)); do all_seen && break || sleep 0.1; done
+has_seen_all() { (($(dropped "$1" | wc -l) >= keys)); }
+until_done "that the watchers have seen it" has_seen_all eu-3
+for ((look = 0; look < 50; look++)); do
+  if has_seen_all us-3; then break; fi
+  sleep 0.1
+done
 missing=$(comm -23 <(dropped eu-3) <(dropped us-3) | wc -l)
 "$weft" regions list --agent "${http[us-3]}"
 echo
