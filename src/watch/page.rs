@@ -89,14 +89,31 @@ impl Page {
     }
 }
 
+/// The moment of a cursor, which may be by a calendar that is ahead of this peer's. It counts as no younger than
+/// the first record of this peer that it lacks. Where that has left the log, it is told as missing anyway.
+fn moment_here(node: &Node, now: Now, cursor: &Cursor) -> u64 {
+    let mark = cursor.marks.get(&StreamId::of(node.origin())).copied().unwrap_or(0);
+    let since = now.at.saturating_since(node.issued_at(Seq(mark + 1)).unwrap_or(now.at));
+    let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+    let latest = now.wall.as_millis().saturating_sub(since);
+    if mark == 0 && Duration::from_millis(cursor.at.saturating_sub(latest)) > CALENDARS_AGREE {
+        // Nothing shows that this process had begun.
+        return node.origin().boot.0 / 1000;
+    }
+    cursor.at.min(latest)
+}
+
 /// Answers a question. What the node has applied must have been told to all watchers.
 pub(crate) fn read(
     node: &Node,
     now: Now,
     unpacker: &mut Unpacker,
     flushes: &Flushes,
-    question: Question,
+    mut question: Question,
 ) -> Page {
+    if let (1, Some(cursor)) = (question.number, &mut question.cursor) {
+        cursor.at = moment_here(node, now, cursor);
+    }
     let (flushes, flushed) = flushes.beyond(&question);
     let at = now.wall.as_millis();
     let gone_for = |since| now.at.saturating_since(since);

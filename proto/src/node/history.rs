@@ -36,6 +36,12 @@ impl Node {
         self.streams.logged(origin, lo, hi)
     }
 
+    /// When this peer issued one of its records, if that is in the log.
+    #[must_use]
+    pub fn issued_at(&self, seq: Seq) -> Option<Instant> {
+        self.streams.logged_at(self.origin(), seq)
+    }
+
     /// Streams that were forgotten within the last day: their last numbers, and when that was.
     pub fn forgotten_streams(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
         self.streams.all_forgotten()

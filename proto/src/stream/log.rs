@@ -159,6 +159,15 @@ impl Log {
         }
     }
 
+    /// When the batch with a record came, if it is still here. Takes a step for each batch that came since.
+    pub(super) fn came_at(&self, origin: Origin, seq: u64) -> Option<Instant> {
+        let (&number, run) = self.streams.get(&origin)?.runs.range(..=seq).next_back()?;
+        let place = run.partition_point(|batch| batch.last().0 < seq);
+        run.get(place).filter(|batch| batch.first.0 <= seq)?;
+        let mut of_run = self.order.iter().filter(|&&(of, run, _)| (of, run) == (origin, number));
+        of_run.nth_back(run.len() - 1 - place).map(|&(.., at)| at)
+    }
+
     /// The oldest batch with long keys goes on with their hashes. Returns whether that made room: one look
     /// each time, so that many batches with long tags or prefixes, which stay as they are, hold up nobody.
     fn shorten(&mut self) -> bool {

@@ -423,6 +423,12 @@ impl Streams {
         self.log.range(origin, lo.0, hi.0)
     }
 
+    /// When a record came into the log, if it is there.
+    #[must_use]
+    pub fn logged_at(&self, origin: Origin, seq: Seq) -> Option<Instant> {
+        self.log.came_at(origin, seq.0)
+    }
+
     /// The parts of `lo..=hi` that are applied here, whether the log still has them or not.
     #[must_use]
     pub fn applied_within(&self, origin: Origin, lo: Seq, hi: Seq) -> RangeSet {

@@ -127,6 +127,40 @@ fn who_comes_to_a_younger_peer_is_told_that_it_may_have_missed_something() {
 }
 
 #[test]
+fn a_cursor_by_a_calendar_that_is_ahead_passes_over_nobody() {
+    let mut sim = Sim::new(7);
+    let ahead = StartOptions { calendar_wrong: (3_600 * SECOND, false), ..StartOptions::new("a") };
+    let (a, b) = (sim.start_with(ahead), sim.start("b"));
+    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    let write = |sim: &mut Sim, at, namespace| {
+        sim.publish(at, namespace, "key", "").try_now().unwrap();
+        sim.run_for(3 * SECOND);
+    };
+    write(&mut sim, b, "other");
+    let mut reader = Reader::new(&sim, a, WatchFilter::all());
+    assert_eq!(reader.next(&sim, a), None);
+    let after = WatchFilter::namespace("news").after(reader.order.cursor().unwrap().clone());
+    write(&mut sim, b, "other");
+
+    let c = sim.start("c");
+    sim.run_until("it is there", 10 * SECOND, Sim::agree);
+    write(&mut sim, c, "news");
+    let origin = sim.node(c).origin();
+    sim.leave(c);
+    sim.run_for(120 * SECOND);
+    assert!(!sim.node(b).tracks(origin));
+    write(&mut sim, b, "other");
+    let younger = sim.start("d");
+    sim.run_until("it is there", 10 * SECOND, Sim::agree);
+
+    let mut reader = Reader::new(&sim, b, after.clone());
+    let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else { panic!("not told") };
+    assert_eq!((news.peer, reader.next(&sim, b)), (origin.peer.0, None));
+    let told = Reader::new(&sim, younger, after).next(&sim, younger);
+    assert!(matches!(told, Some(WatchEvent::Flushed(_))), "it can't know of c: {told:?}");
+}
+
+#[test]
 fn flushes_that_did_not_reach_a_slow_watcher_are_told_as_one() {
     let mut sim = Sim::new(6);
     let a = sim.start("a");
