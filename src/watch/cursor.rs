@@ -43,6 +43,9 @@ pub struct Cursor {
 impl Cursor {
     /// The same, but for one stream: its records after this number are told, whether they were told before
     /// or not. Peer and boot are those of an [`Applied`](super::Applied).
+    ///
+    /// Where that is the stream of the watched peer itself, the cursor counts as that old: flushes since then, and
+    /// the records of processes that have ended since, may be told again.
     #[must_use]
     pub fn with(mut self, peer: u64, boot: u64, seq: u64) -> Self {
         let origin = Origin { peer: PeerId(peer), boot: Boot(boot) };

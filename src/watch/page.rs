@@ -135,17 +135,7 @@ pub(crate) fn read(
     // Processes that come and go without a record leave nothing.
     marks.retain(|_, mark| *mark > 0);
 
-    let mut streams: Vec<_> = node.held_streams().collect();
-    let begin = number % streams.len().max(1);
-    streams.rotate_left(begin);
-    for (origin, begun, held) in streams {
-        let begun = if begins_here { begun.0 } else { 0 };
-        let mark = *marks.entry(StreamId::of(origin)).or_insert(begun);
-        if !reader.read(origin, mark + 1, held.0) {
-            page.told = reader.told;
-            return page;
-        }
-    }
+    // Before the others: a cursor that has moved on in a live stream is done with these.
     let mut done = Vec::new();
     for (origin, last, since) in node.forgotten_streams() {
         let stream = StreamId::of(origin);
@@ -161,6 +151,17 @@ pub(crate) fn read(
             }
         } else if gone_for(since) > FORGOTTEN_KEPT {
             done.push(stream);
+        }
+    }
+    let mut streams: Vec<_> = node.held_streams().collect();
+    let begin = number % streams.len().max(1);
+    streams.rotate_left(begin);
+    for (origin, begun, held) in streams {
+        let begun = if begins_here { begun.0 } else { 0 };
+        let mark = *marks.entry(StreamId::of(origin)).or_insert(begun);
+        if !reader.read(origin, mark + 1, held.0) {
+            page.told = reader.told;
+            return page;
         }
     }
     page.told = reader.told;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use weft_proto::event::{Flush, FlushReason};
 use weft_proto::id::KeyHash;
+use weft_proto::node::Node;
 use weft_proto::shards::{ShardSet, shard_of};
 use weft_proto::wire::section::StreamRange;
 
@@ -14,16 +15,16 @@ use super::{Judge, Known, What, Write};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 
-/// Whether a peer has company, and all of it is past the start of a range without having the record. So it is
+/// Whether a range is still in a log, but all members that a peer has are past it without having any of it. So it is
 /// for one that is cut off with joiners: they took the stream up later, and will never fetch what was before.
-fn is_out_of_reach(sim: &Sim, at: PeerAt, range: StreamRange) -> bool {
+fn is_out_of_reach(sim: &Sim, at: PeerAt, StreamRange { origin, lo, hi }: StreamRange) -> bool {
     let members = sim.live_at(at);
     let others = sim.live().filter(|&other| other != at).map(|other| sim.node(other));
-    let mut company = others.filter(|node| members.contains(&node.origin())).peekable();
-    let StreamRange { origin, lo, .. } = range;
-    company.peek().is_some()
-        && company
-            .all(|node| node.held_of(origin) >= lo && node.logged(origin, lo, lo).next().is_none())
+    let (near, far): (Vec<_>, Vec<_>) = others.partition(|node| members.contains(&node.origin()));
+    let logs = |node: &Node| node.logged(origin, lo, hi).next().is_some();
+    !near.is_empty()
+        && near.into_iter().all(|node| node.held_of(origin) >= hi && !logs(node))
+        && far.into_iter().any(logs)
 }
 
 impl Judge {

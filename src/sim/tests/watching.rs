@@ -156,6 +156,10 @@ fn a_cursor_by_a_calendar_that_is_ahead_passes_over_nobody() {
     let mut reader = Reader::new(&sim, b, after.clone());
     let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else { panic!("not told") };
     assert_eq!((news.peer, reader.next(&sim, b)), (origin.peer.0, None));
+    // Who has begun to catch up at `a`, and has all of `b` by then, has heard of it too.
+    let cursor = "0".parse().unwrap();
+    let first = Reader::new(&sim, a, WatchFilter::all().after(cursor)).next(&sim, a);
+    assert!(matches!(first, Some(WatchEvent::Applied(news)) if news.peer == origin.peer.0));
     let told = Reader::new(&sim, younger, after).next(&sim, younger);
     assert!(matches!(told, Some(WatchEvent::Flushed(_))), "it can't know of c: {told:?}");
 }
