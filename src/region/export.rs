@@ -20,6 +20,11 @@ const BYTES_AT_ONCE: usize = 64 * 1024;
 /// Records of one run, and bytes of its texts, before it goes into a frame.
 const RUN_RECORDS_MAX: usize = 4_096;
 const RUN_BYTES_MAX: usize = 256 * 1024;
+/// Until a link has caught up it takes a portion of so many records so often: at full speed the other region's own writes would wait
+/// behind them. Portions double each time that so much time has passed, so that any writer is overtaken.
+const PORTION_RECORDS: u64 = 256;
+pub(super) const PORTION_EVERY: Duration = Duration::from_millis(1);
+const PORTION_DOUBLES: Duration = Duration::from_secs(2);
 /// The cursor is told at most every so often, and then when this part of all bytes is enough for it, or so much time has passed.
 const POSITION_PAUSE: Duration = Duration::from_millis(250);
 const POSITION_PART: usize = 20;
@@ -94,6 +99,12 @@ impl Gathered {
     }
 }
 
+/// How many records a portion has, so long after a link began.
+fn portion(now: Duration) -> u64 {
+    let doublings = u32::try_from(now.as_secs() / PORTION_DOUBLES.as_secs()).unwrap_or(u32::MAX);
+    PORTION_RECORDS.saturating_mul(2_u64.saturating_pow(doublings))
+}
+
 fn names(labels: &Arc<[Label]>) -> Vec<&str> {
     labels.iter().map(Label::as_str).collect()
 }
@@ -133,7 +144,7 @@ impl Source for Watch {
 pub(crate) struct Exporter {
     /// It begins now, and may have missed anything.
     clears_all: bool,
-    /// Something was said since the cursor was told.
+    /// Something was said since the cursor was told, or has come from a third region.
     crossed: bool,
     told_at: Option<Duration>,
     told_bytes: u32,
@@ -197,7 +208,10 @@ impl Exporter {
             // All that is ready counts as said before it is.
             return self.say_position_first(carried, now, source, out);
         }
+        let most = if source.caught_up() == 0 { portion(now) } else { u64::MAX };
+        let enough = self.records.saturating_add(most);
         while out.0.len() < BYTES_AT_ONCE
+            && self.records < enough
             && let Some(part) = source.next()
         {
             self.say_part(carried, &part, &mut run, out)?;
@@ -210,7 +224,7 @@ impl Exporter {
         if std::mem::take(&mut self.clears_all) {
             out.put(&Frame::Clear(carried.all()))?;
         }
-        let is_more = out.0.len() >= BYTES_AT_ONCE;
+        let is_more = out.0.len() >= BYTES_AT_ONCE || self.records >= enough;
         self.sent += out.0.len();
         self.crossed |= !out.0.is_empty();
         while self.promises.front().is_some_and(|(upto, _)| *upto <= source.caught_up()) {
@@ -311,6 +325,8 @@ impl Exporter {
     ) -> io::Result<()> {
         let mut records = 0;
         for applied in &batch.runs {
+            // When its way changes, the other region reads these from the last cursor on: a young one repeats little.
+            self.crossed |= applied.region.as_deref().is_some_and(|of| of != self.to.as_str());
             if applied.records.end <= from || !self.crosses(carried, applied) {
                 continue;
             }

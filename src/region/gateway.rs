@@ -118,7 +118,7 @@ struct Inner {
     figures: Figures,
     keys: BTreeMap<String, Key>,
     source_lag: Duration,
-    /// By region: where those are from which this gateway imports.
+    /// By region: where its neighbours were lately.
     positions: Mutex<BTreeMap<Label, Positions>>,
     last_awaited: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Session>>,
@@ -324,6 +324,10 @@ impl Inner {
         let own = &self.carried.names;
         let unlike = gateways.iter().filter(|one| !one.is_self && one.links.carried != *own);
         unlike.map(|one| one.name.clone()).collect()
+    }
+
+    fn positions(&self) -> MutexGuard<'_, BTreeMap<Label, Positions>> {
+        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn troubles(&self) -> MutexGuard<'_, BTreeMap<String, String>> {

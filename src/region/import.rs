@@ -164,10 +164,17 @@ pub(crate) struct Neighbour {
     pub(crate) others: BTreeSet<Label>,
 }
 
+/// How far another region is in this one, at a peer that has reached a token.
+#[derive(Clone, Debug)]
+pub(super) struct Position {
+    cursor: String,
+    token: ConsistencyToken,
+}
+
 /// Where another region was, lately, by the clock here: so that records can be asked for again that were passed over.
 #[derive(Debug, Default)]
 pub(crate) struct Positions {
-    noted: VecDeque<(BootTime, String)>,
+    noted: VecDeque<(BootTime, Position)>,
     /// Everything was dropped before the first of them: what was published until then is in whatever was loaded since.
     is_anew: bool,
 }
@@ -178,8 +185,18 @@ impl Positions {
         Self { is_anew: true, ..Self::default() }
     }
 
-    /// It is there now.
+    /// This gateway has imported up to there.
     pub(crate) fn note(&mut self, now: BootTime, cursor: &str) {
+        self.push(now, Position { cursor: cursor.to_owned(), token: ConsistencyToken::default() });
+    }
+
+    /// Another one has. That may be long after everything was dropped.
+    pub(super) fn note_of_other(&mut self, now: BootTime, position: Position) {
+        self.is_anew &= !self.noted.is_empty();
+        self.push(now, position);
+    }
+
+    fn push(&mut self, now: BootTime, position: Position) {
         if self.noted.back().is_some_and(|(at, _)| now.saturating_since(*at) < POSITIONS_APART) {
             return;
         }
@@ -187,11 +204,11 @@ impl Positions {
             self.noted.pop_front();
             self.is_anew = false;
         }
-        self.noted.push_back((now, cursor.to_owned()));
+        self.noted.push_back((now, position));
     }
 
     /// A cursor before everything that it published from a moment on, if there is one.
-    pub(crate) fn before(&self, moment: BootTime) -> Option<&str> {
+    pub(super) fn before(&self, moment: BootTime) -> Option<&Position> {
         let later = self.noted.partition_point(|(at, _)| *at <= moment);
         let at = if self.is_anew { later.saturating_sub(1) } else { later.checked_sub(1)? };
         Some(&self.noted.get(at)?.1)
@@ -345,22 +362,32 @@ impl Importer {
     /// is gone and its last records with it, or it has left out some of the others: who begins anew has everything dropped that they may
     /// have touched.
     pub(crate) async fn position(&self, from: &Neighbour) -> Option<String> {
-        let noted = self.known.position(&from.region);
+        self.go_on_from(self.noted(&from.region, &from.others)?).await
+    }
+
+    /// What the last importer has noted of a region, if the records of these others came with it.
+    pub(super) fn noted(&self, region: &Label, wanted: &BTreeSet<Label>) -> Option<Position> {
+        let noted = self.known.position(region);
         // Whoever carried less has passed over the rest.
         let own = format!("{:x}.", self.carried.print());
         let mut noted = noted.strip_prefix(&own).unwrap_or_default().split(' ');
         let (cursor, token) = (noted.next()?, noted.next()?);
         let others: BTreeSet<&str> = noted.collect();
-        let is_covered = from.others.iter().all(|other| others.contains(other.as_str()));
+        let is_covered = wanted.iter().all(|other| others.contains(other.as_str()));
         #[cfg(feature = "planted")]
         let is_covered = is_covered || self.planted.others_ignored;
         let token = token.parse::<ConsistencyToken>().ok().filter(|_| is_covered)?;
+        Some(Position { cursor: cursor.to_owned(), token })
+    }
+
+    /// Its cursor, once all before that is applied here.
+    pub(super) async fn go_on_from(&self, Position { cursor, token }: Position) -> Option<String> {
         let now = Duration::from_nanos(self.registry.time().now().as_nanos());
         let until = u64::try_from((now + CATCHES_UP).as_nanos()).unwrap_or(u64::MAX);
         let reached = self.registry.token_requests().reach(&token, BootTime::from_nanos(until));
         reached.await.ok()?;
         self.take_over(&token);
-        Some(cursor.to_owned())
+        Some(cursor)
     }
 }
 
@@ -368,17 +395,27 @@ impl Importer {
 mod tests {
     use super::*;
 
+    fn second(at: u64) -> BootTime {
+        BootTime::from_nanos(at * 1_000_000_000)
+    }
+
+    fn before(positions: &Positions, at: u64) -> Option<&str> {
+        Some(&positions.before(second(at))?.cursor)
+    }
+
     #[test]
     fn a_cursor_is_found_from_before_a_moment() {
-        let second = |at: u64| BootTime::from_nanos(at * 1_000_000_000);
         let mut positions = Positions::default();
         (10..20).for_each(|at| positions.note(second(at), &at.to_string()));
-        assert_eq!(positions.before(second(9)), None, "it may have passed something over");
-        assert_eq!(positions.before(second(12)), Some("12"));
-        assert_eq!(positions.before(second(99)), Some("19"));
+        assert_eq!(before(&positions, 9), None, "it may have passed something over");
+        assert_eq!(before(&positions, 12), Some("12"));
+        assert_eq!(before(&positions, 99), Some("19"));
         let mut positions = Positions::anew();
-        assert_eq!(positions.before(second(9)), None);
+        assert_eq!(before(&positions, 9), None);
         positions.note(second(10), "10");
-        assert_eq!(positions.before(second(9)), Some("10"), "all from before that was dropped");
+        assert_eq!(before(&positions, 9), Some("10"), "all from before that was dropped");
+        let mut idle = Positions::anew();
+        idle.note_of_other(second(10), positions.noted[0].1.clone());
+        assert_eq!((before(&idle, 9), before(&idle, 10)), (None, Some("10")));
     }
 }

@@ -83,13 +83,11 @@ impl Inner {
             Frame::Clear(ref names)
                 if self.carried.all().iter().all(|name| names.contains(name)) =>
             {
-                let mut positions = self.positions.lock().unwrap_or_else(PoisonError::into_inner);
-                positions.insert(region.clone(), Positions::anew());
+                self.positions().insert(region.clone(), Positions::anew());
             }
             Frame::Position(cursor) => {
-                let mut positions = self.positions.lock().unwrap_or_else(PoisonError::into_inner);
                 let now = self.importer.registry.time().now();
-                positions.entry(region.clone()).or_default().note(now, cursor);
+                self.positions().entry(region.clone()).or_default().note(now, cursor);
             }
             _ => {}
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use weft_proto::id::Label;
 
 use super::connection::{Connection, PROMISES_MAX};
@@ -21,7 +21,7 @@ use super::{Inner, Session};
 use crate::log;
 use crate::region::channel::{Receiver, Sender, accept, dial};
 use crate::region::comparing::lacking;
-use crate::region::export::Exporter;
+use crate::region::export::{Exporter, PORTION_EVERY};
 use crate::region::frame::{Frame, Frames};
 use crate::region::later::{Due, Later, later};
 use crate::region::routes::PATHS_MAX;
@@ -336,6 +336,8 @@ impl Inner {
         let (began, mut exporter) = (Instant::now(), Exporter::new(to, others, after.is_none()));
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
+        let mut portions = interval(PORTION_EVERY);
+        portions.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !connection.is_enough.load(Relaxed) {
             for frames in connection.take_promises() {
                 exporter.promise(&mut watch, frames);
@@ -347,6 +349,9 @@ impl Inner {
                 connection.send(&frames).await?;
             }
             if is_more {
+                if watch.caught_up() == 0 {
+                    portions.tick().await;
+                }
                 continue;
             }
             tokio::select! {

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -71,6 +71,9 @@ impl Inner {
                 let others = others.filter_map(|name| Label::new(name).ok());
                 let from = Neighbour { region: region.clone(), others: others.collect() };
                 let is_ours = self.is_first(&region) && !known.is_paused(region.as_str());
+                if !is_ours {
+                    self.follow_importer(&region);
+                }
                 let mut sessions = self.sessions();
                 let mut with = sessions.values_mut().filter(|session| session.region == region);
                 let importing = with.find(|session| session.imports);
@@ -172,8 +175,16 @@ impl Inner {
         if from.others.is_empty() {
             return None;
         }
-        let positions = self.positions.lock().unwrap_or_else(PoisonError::into_inner);
-        positions.get(&from.region)?.before(since).map(ToOwned::to_owned)
+        let position = self.positions().get(&from.region)?.before(since)?.clone();
+        self.importer.go_on_from(position).await
+    }
+
+    /// Notes where the gateway that imports from a region is: this one may take over just when a way changes.
+    fn follow_importer(&self, region: &Label) {
+        if let Some(position) = self.importer.noted(region, &BTreeSet::new()) {
+            let now = self.importer.registry.time().now();
+            self.positions().entry(region.clone()).or_default().note_of_other(now, position);
+        }
     }
 
     /// Whether this gateway comes first among the live ones that are connected with a region.

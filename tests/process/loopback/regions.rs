@@ -17,6 +17,7 @@ use crate::agents::{Agent, POLL, wait_until};
 use crate::support::{WEFT, loopback_agent};
 
 mod values;
+mod ways;
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
@@ -411,56 +412,6 @@ async fn knows(region: &Region, other: &str, is_so: impl Fn(&KnownRegion) -> boo
 async fn comes_via(region: &Region, other: &str, via: &str) {
     let is_so = |known: &KnownRegion| known.via.as_deref() == Some(via) && known.age.is_some();
     knows(region, other, is_so).await;
-}
-
-#[tokio::test]
-async fn regions_without_a_link_hear_of_each_other_through_a_third_one() {
-    let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
-    let middle = gateway(&hub.meshes[0], &[("eu", None), ("us", None)]).await;
-    let _eu = gateway(&eu.meshes[0], &[("hub", middle.addr())]).await;
-    let _us = gateway(&us.meshes[0], &[("hub", middle.addr())]).await;
-    comes_via(&eu, "us", "hub").await;
-    comes_via(&us, "eu", "hub").await;
-    for key in 0..20 {
-        reaches(&eu, &us, key).await;
-        reaches(&us, &eu, key).await;
-    }
-    assert!(hub.users.reserve("ann").fill(1));
-    eu.users.invalidate("ann").await.expect("published");
-    eventually("it is gone on the way, too", || hub.users.get("ann").is_none()).await;
-}
-
-#[tokio::test]
-async fn when_a_link_is_cut_records_go_another_way_and_nothing_is_flushed() {
-    let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
-    let here = gateway(&eu.meshes[0], &[("us", None), ("hub", None)]).await;
-    let there = gateway(&us.meshes[0], &[("eu", None), ("hub", None)]).await;
-    // A second gateway has the direct link, for a while.
-    let direct = gateway(&eu.meshes[1], &[("us", there.addr())]).await;
-    for (side, other) in [(&us, "eu"), (&eu, "us")] {
-        knows(side, other, |known| known.gateways == 1 && known.age.is_some()).await;
-    }
-    let middle = gateway(&hub.meshes[0], &[("eu", here.addr()), ("us", there.addr())]).await;
-    for side in [&us, &eu] {
-        knows(side, "hub", |known| known.age.is_some()).await;
-        // What came before is applied: all that is dropped at the first contact.
-        reaches(&hub, side, 1).await;
-        assert!(side.users.reserve("kept").fill(1));
-    }
-    // One that is younger can't say what was before it.
-    tokio::time::sleep(YOUNG).await;
-    let cleared = [&middle, &there].map(|gateway| gateway.status().cleared);
-    drop(direct);
-    for key in 100..200_u64 {
-        assert!(us.users.reserve(key.to_le_bytes()).fill(key));
-        eu.users.invalidate(key.to_le_bytes()).await.expect("published");
-    }
-    eventually("all has come by way of the hub", || {
-        (100..200_u64).all(|key| us.users.get(key.to_le_bytes()).is_none())
-    })
-    .await;
-    assert_eq!([&eu, &us].map(|side| side.users.get("kept")), [Some(1); 2]);
-    assert_eq!([&middle, &there].map(|gateway| gateway.status().cleared), cleared);
 }
 
 #[tokio::test]
