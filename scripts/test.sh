@@ -67,6 +67,7 @@ compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgre
 if [ "$root" = yes ]; then
   need ip iproute2
   need iptables iptables
+  need faketime faketime # gives agents wrong calendars
 fi
 if [ "${#missing[@]}" -gt 0 ]; then
   if [ "$(id -u)" = 0 ] && command -v apt-get > /dev/null; then

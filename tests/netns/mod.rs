@@ -10,6 +10,7 @@
 //! do not apply to it, and several test processes do not see one another.
 
 pub(crate) mod tap;
+pub(crate) mod wan;
 
 use std::fs::File;
 use std::io;
