@@ -142,7 +142,7 @@ async fn write_p99<T>(
             done = &mut done => break done,
             time = writes.join_next(), if !writes.is_empty() => {
                 let time: anyhow::Result<Duration> = time.context("one is under way")??;
-                times.saturating_record(u64::try_from(time?.as_micros())?);
+                times.record(u64::try_from(time?.as_micros())?)?;
             }
             due = ticks.tick() => for _ in 0..PACED_AT_ONCE {
                 number = (number + 1) % HOT_KEYS;

@@ -81,6 +81,8 @@ enum Command {
     Child { task: String },
     #[command(name = floor::CHILD_COMMAND, hide = true)]
     FloorChild { mode: String, ip: Ipv4Addr },
+    #[command(name = regions::kills::CHILD_COMMAND, hide = true)]
+    GatewayChild { task: String },
 }
 
 /// How results are printed.
@@ -114,6 +116,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
             Ok(true)
         }
         Command::FloorChild { mode, ip } => floor::child(&mode, ip).map(|()| true),
+        Command::GatewayChild { task } => regions::kills::child(&task).map(|()| true),
         Command::Cache(options) => {
             sys::catch_interrupts();
             cache::run(&options)

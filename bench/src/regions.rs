@@ -1,9 +1,12 @@
-//! Two regions: how fast one catches up that took in nothing, what its own writers notice of that, how long a gateway that stops is missed,
+//! Two regions: how fast one catches up that took in nothing, what its own writers notice of that, how long a killed gateway is missed,
 //! and how fast values that the mesh holds are copied.
 //!
 //! In: how many records. Out: these figures. Each region has two gateways and two peers, and all of them are threads of this process, on
-//! loopback.
+//! loopback; only gateways that are to be killed are processes.
 
+pub(crate) mod kills;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -12,9 +15,10 @@ use clap::Parser;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep, timeout};
-use weft::{Gateway, Held, Key, Mesh, Raw, WatchFilter};
+use tokio::time::{interval, sleep};
+use weft::{Gateway, Held, Key, Mesh, Raw};
 
+use self::kills::{Gaps, Victim};
 use crate::Output;
 use crate::machine;
 use crate::report::{self, Machine};
@@ -25,7 +29,7 @@ pub(crate) struct Options {
     /// Records that a region is behind, and values that it copies.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     entries: u64,
-    /// How often a gateway is ended.
+    /// How often a gateway of each kind is killed.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
     takeovers: u32,
     /// A table, or JSON.
@@ -33,6 +37,7 @@ pub(crate) struct Options {
     output: Output,
 }
 
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const PEERS: usize = 4;
 const GATEWAYS: usize = 2;
 /// Paced writes of the region that is behind: so many at once, so often. One of each is waited for.
@@ -41,6 +46,7 @@ const PACED_EVERY: Duration = Duration::from_millis(5);
 const PACED_FOR: Duration = Duration::from_secs(5);
 /// How long a gateway is there before the next one is ended: by then it knows as much as that one.
 const SETTLES: Duration = Duration::from_secs(15);
+const CALM: Duration = Duration::from_secs(20);
 const PATIENCE: Duration = Duration::from_secs(120);
 const LIMIT_BYTES: usize = 8 << 30;
 
@@ -52,32 +58,41 @@ struct Figures {
     /// What 99 % of the acknowledged writes within that region took at most, in microseconds, before that and meanwhile.
     write_p99_us: f64,
     catching_up_write_p99_us: f64,
-    /// The longest time without a record from the other region after its gateway was gone, in milliseconds: the median, and the worst.
-    gap_ms: f64,
-    worst_gap_ms: f64,
+    /// How old a peer took the other region to be at most, 99 % of the time, in milliseconds.
+    horizon_p99_ms: f64,
+    /// The longest time without a record from the other region after a gateway was killed.
+    importing_killed: Gaps,
+    serving_killed: Gaps,
+    hub_killed: Gaps,
     /// Values of 100 bytes a second that a region copied which had none.
     copied_per_second: f64,
     machine: Machine,
     commit: Option<String>,
 }
 
+fn link_key() -> Key {
+    Key::from_bytes([7; 32])
+}
+
+async fn join(region: &str, number: usize, seed: Option<SocketAddr>) -> anyhow::Result<Mesh> {
+    let builder = Mesh::builder("bench-regions").name(format!("{region}-{number}"));
+    let builder = builder.region(region).separate_regions().bind(ANY_PORT);
+    Ok(builder.seeds(seed.map(|seed| seed.to_string())).start().await?)
+}
+
 /// One region.
 struct Region {
     name: &'static str,
     meshes: Vec<Mesh>,
-    gateways: Vec<Option<Gateway>>,
+    gateways: Vec<Gateway>,
 }
 
 impl Region {
     async fn start(name: &'static str) -> anyhow::Result<Self> {
         let mut meshes: Vec<Mesh> = Vec::new();
         for number in 0..PEERS {
-            let builder = Mesh::builder("bench-regions").name(format!("{name}-{number}"));
-            let mut builder = builder.region(name).separate_regions();
-            if let Some(first) = meshes.first() {
-                builder = builder.seed(first.status().addr.to_string());
-            }
-            meshes.push(builder.bind(([127, 0, 0, 1], 0).into()).start().await?);
+            let seed = meshes.first().map(|first| first.status().addr);
+            meshes.push(join(name, number, seed).await?);
         }
         for mesh in &meshes {
             mesh.wait_for(|status| status.members_alive == PEERS).await.context("it has ended")?;
@@ -88,14 +103,10 @@ impl Region {
     /// Starts a gateway, which listens and connects with those of the other region.
     async fn add_gateway(&mut self, place: usize, other: &Self) -> anyhow::Result<()> {
         let gateway = Gateway::builder(&self.meshes[place]).carry(["users", "carts"]);
-        let gateway = gateway.link(other.name, Key::from_bytes([7; 32]));
-        let addrs = other.gateways.iter().flatten().filter_map(Gateway::addr);
+        let gateway = gateway.link(other.name, link_key());
+        let addrs = other.gateways.iter().filter_map(Gateway::addr);
         let gateway = addrs.fold(gateway, |one, addr| one.dial(other.name, addr.to_string()));
-        let gateway = gateway.listen(([127, 0, 0, 1], 0).into()).start().await?;
-        if self.gateways.len() <= place {
-            self.gateways.push(None);
-        }
-        self.gateways[place] = Some(gateway);
+        self.gateways.push(gateway.listen(ANY_PORT).start().await?);
         Ok(())
     }
 
@@ -104,12 +115,8 @@ impl Region {
         &self.meshes[PEERS - 1]
     }
 
-    fn importing(&self) -> Option<usize> {
-        let imports = |gateway: &Option<Gateway>| {
-            let regions = gateway.as_ref().map(|gateway| gateway.status().regions);
-            regions.is_some_and(|regions| regions.iter().any(|region| region.imports))
-        };
-        self.gateways.iter().position(imports)
+    fn imports(&self) -> bool {
+        self.gateways.iter().flat_map(|gateway| gateway.status().regions).any(|link| link.imports)
     }
 }
 
@@ -131,7 +138,7 @@ async fn write_p99<T>(mesh: &Mesh, done: impl Future<Output = T>) -> anyhow::Res
         }
         let began = Instant::now();
         users.invalidate(b"acked").acked(1).await?;
-        times.saturating_record(u64::try_from(began.elapsed().as_micros())?);
+        times.record(u64::try_from(began.elapsed().as_micros())?)?;
     }
 }
 
@@ -140,31 +147,17 @@ async fn arrived(from: &Region, to: &Region) -> anyhow::Result<()> {
     Ok(regions.arrived_in(to.name, PATIENCE).await?)
 }
 
-/// How long the other region hears nothing after the gateway that imports there was ended. Another one takes its place.
-async fn gap(from: &Region, to: &mut Region) -> anyhow::Result<Duration> {
-    let importing = to.importing().context("no gateway imports")?;
-    let mut watch = to.peer().watch(WatchFilter::namespace("users")).await;
-    let users = from.peer().cache::<u64>("users")?;
-    let publishes = tokio::spawn(async move {
-        let mut ticks = interval(Duration::from_millis(1));
-        loop {
-            ticks.tick().await;
-            if users.invalidate(b"k").await.is_err() {
-                return;
-            }
-        }
-    });
-    watch.next().await.context("it has ended")?;
-    to.gateways[importing] = None;
-    let (ended, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
-    while ended.elapsed() < Duration::from_secs(5) {
-        timeout(PATIENCE, watch.next()).await?.context("it has ended")?;
-        longest = longest.max(last.elapsed());
-        last = Instant::now();
+/// How old a peer takes another region to be at most, 99 % of a calm time, in milliseconds.
+async fn horizon_p99(of: &Region, at: &Region) -> anyhow::Result<f64> {
+    let horizon = at.peer().regions().await?.horizon([of.name])?;
+    sleep(SETTLES).await;
+    let (mut ages, began) = (Histogram::<u64>::new(3)?, Instant::now());
+    while began.elapsed() < CALM {
+        let age = horizon.age().context("nothing is known of the other region")?;
+        ages.record(u64::try_from(age.as_millis())?)?;
+        sleep(PACED_EVERY).await;
     }
-    publishes.abort();
-    to.add_gateway(importing, from).await?;
-    Ok(longest)
+    Ok(ages.value_at_quantile(0.99) as f64)
 }
 
 async fn open(region: &Region) -> anyhow::Result<Vec<Held<Vec<u8>>>> {
@@ -212,12 +205,12 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         us.add_gateway(place, &eu).await?;
     }
     arrived(&eu, &us).await?;
-    sleep(SETTLES).await;
+    let horizon_p99_ms = horizon_p99(&eu, &us).await?;
 
     let (write_p99_us, ()) = write_p99(us.peer(), sleep(PACED_FOR)).await?;
     let regions = us.peer().regions().await?;
     regions.pause("eu", true).await?;
-    while us.importing().is_some() {
+    while us.imports() {
         sleep(Duration::from_millis(10)).await;
     }
     let users = eu.peer().cache::<u64>("users")?;
@@ -232,21 +225,21 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         write_p99(us.peer(), async { arrived(&eu, &us).await.map(|()| began.elapsed()) }).await?;
     let caught_up_per_second = entries as f64 / caught_up?.as_secs_f64();
 
-    let mut gaps = Vec::new();
-    for _ in 0..options.takeovers {
-        gaps.push(gap(&eu, &mut us).await?.as_secs_f64() * 1e3);
-        sleep(SETTLES).await;
-    }
-    let worst_gap_ms = gaps.iter().copied().fold(0.0, f64::max);
-    let gap_ms = report::median(gaps);
+    // Side by side: they wait for most of their time.
+    let [importing, serving, hub] = [Victim::Importing, Victim::Serving, Victim::Hub]
+        .map(|victim| tokio::spawn(kills::measure(victim, options.takeovers)));
+    let (importing_killed, serving_killed) = (importing.await??, serving.await??);
+    let hub_killed = hub.await??;
     let copied_per_second = copy_rate(&eu, &mut us, entries).await?;
     Ok(Figures {
         entries,
         caught_up_per_second,
         write_p99_us,
         catching_up_write_p99_us,
-        gap_ms,
-        worst_gap_ms,
+        horizon_p99_ms,
+        importing_killed,
+        serving_killed,
+        hub_killed,
         copied_per_second,
         machine: machine::describe(),
         commit: machine::commit(),
@@ -266,12 +259,20 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         return Ok(());
     }
     let Figures { entries, machine, commit, .. } = &figures;
+    let Figures { importing_killed: importing, serving_killed: serving, hub_killed: hub, .. } =
+        &figures;
     let figures = [
         ("caught up after a pause", figures.caught_up_per_second, "/s"),
         ("99 % of acknowledged writes take", figures.write_p99_us, "us"),
         ("while their region catches up", figures.catching_up_write_p99_us, "us"),
-        ("nothing crosses when a gateway stops, for", figures.gap_ms, "ms"),
-        ("at worst", figures.worst_gap_ms, "ms"),
+        ("99 % of the time the other is behind by", figures.horizon_p99_ms, "ms"),
+        ("importing gateway killed: a gap of", importing.median_ms, "ms"),
+        ("at worst", importing.worst_ms, "ms"),
+        ("serving gateway killed: a gap of", serving.median_ms, "ms"),
+        ("at worst", serving.worst_ms, "ms"),
+        ("hub killed: a gap of", hub.median_ms, "ms"),
+        ("at worst", hub.worst_ms, "ms"),
+        ("kills with a flush", f64::from(importing.flushes + serving.flushes + hub.flushes), ""),
         ("values copied into a region", figures.copied_per_second, "/s"),
     ];
     let title = format!("{entries} records and values, two regions of {PEERS} peers");

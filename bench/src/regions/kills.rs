@@ -1,0 +1,195 @@
+//! For how long nothing crosses when a gateway is killed.
+//!
+//! In: which one. Out: the longest time that a record took from `eu` to `us`, and whether `us` was flushed. Each trial has regions of its
+//! own. Their gateways are processes, and their other peers threads of this one.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::SocketAddr;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use serde::{Deserialize, Serialize};
+use tokio::task::block_in_place;
+use tokio::time::sleep;
+use weft::{Cache, Gateway, Mesh};
+
+use super::{ANY_PORT, GATEWAYS, PATIENCE, SETTLES, join, link_key};
+use crate::report;
+
+/// What makes this program a gateway.
+pub(crate) const CHILD_COMMAND: &str = "gateway-child";
+/// For how long records are timed after the kill.
+const WATCHED: Duration = Duration::from_secs(5);
+
+/// Which gateway is killed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Victim {
+    /// Of the two in `us`, the one that imports.
+    Importing,
+    /// Of the two in `eu`, the one that it imports from.
+    Serving,
+    /// The only one of a region between them. There is a way through another.
+    Hub,
+}
+
+/// What came of some trials.
+#[derive(Debug, Serialize)]
+pub(super) struct Gaps {
+    pub(super) median_ms: f64,
+    pub(super) worst_ms: f64,
+    /// Trials in which a value was dropped that nobody had changed.
+    pub(super) flushes: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Task {
+    region: String,
+    number: usize,
+    seed: Option<SocketAddr>,
+    /// Other regions, and where they are dialled.
+    links: Vec<(String, Vec<SocketAddr>)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Status {
+    addr: SocketAddr,
+    imported: u64,
+    exported: u64,
+}
+
+/// Is a gateway until its input ends, and answers each line of that with its status.
+pub(crate) fn child(task: &str) -> anyhow::Result<()> {
+    let Task { region, number, seed, links } = serde_json::from_str(task)?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let mesh = runtime.block_on(join(&region, number, seed))?;
+    let mut gateway = Gateway::builder(&mesh).carry(["users"]).listen(ANY_PORT);
+    for (other, addrs) in links {
+        gateway = gateway.link(&other, link_key());
+        gateway = addrs.iter().fold(gateway, |one, addr| one.dial(&other, addr.to_string()));
+    }
+    let gateway = runtime.block_on(gateway.start())?;
+    for _ in io::stdin().lines().map_while(Result::ok) {
+        let (addr, status) = (gateway.addr().context("it listens")?, gateway.status());
+        let status = Status { addr, imported: status.imported, exported: status.exported };
+        println!("{}", serde_json::to_string(&status)?);
+    }
+    Ok(())
+}
+
+/// A gateway, which is killed when this is dropped.
+struct Process(Child, BufReader<ChildStdout>);
+
+impl Process {
+    fn start(task: &Task) -> anyhow::Result<Self> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg(CHILD_COMMAND).arg(serde_json::to_string(task)?);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let answers = BufReader::new(child.stdout.take().context("it has a pipe")?);
+        Ok(Self(child, answers))
+    }
+
+    fn status(&mut self) -> anyhow::Result<Status> {
+        writeln!(self.0.stdin.as_mut().context("it has a pipe")?)?;
+        let mut line = String::new();
+        block_in_place(|| self.1.read_line(&mut line))?;
+        serde_json::from_str(&line).context("a gateway has ended")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+struct Region {
+    peers: [Mesh; 2],
+    gateways: Vec<Process>,
+    addrs: Vec<SocketAddr>,
+}
+
+impl Region {
+    async fn start(
+        name: &str,
+        gateways: usize,
+        links: &[(&str, &[SocketAddr])],
+    ) -> anyhow::Result<Self> {
+        let first = join(name, gateways, None).await?;
+        let seed = Some(first.status().addr);
+        let peers = [first, join(name, gateways + 1, seed).await?];
+        let mut region = Self { peers, gateways: Vec::new(), addrs: Vec::new() };
+        for number in 0..gateways {
+            let links = links.iter().map(|&(other, addrs)| (other.into(), addrs.into())).collect();
+            let mut gateway = Process::start(&Task { region: name.into(), number, seed, links })?;
+            region.addrs.push(gateway.status()?.addr);
+            region.gateways.push(gateway);
+        }
+        Ok(region)
+    }
+}
+
+/// How long it takes until a key that one invalidates is gone from the other, to a millisecond or two.
+async fn cross(from: &Cache<()>, to: &Cache<()>, key: u64) -> anyhow::Result<Duration> {
+    let (key, began) = (key.to_be_bytes(), Instant::now());
+    // Where this fails the next key has its turn at once.
+    to.reserve(key).fill(());
+    from.invalidate(key).await?;
+    while to.get(key).is_some() {
+        ensure!(began.elapsed() < PATIENCE, "a record is lost");
+        sleep(Duration::from_millis(1)).await;
+    }
+    Ok(began.elapsed())
+}
+
+/// Kills one when records have crossed for so long. Returns the longest gap, and whether there was a flush.
+async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, bool)> {
+    let (mut eu, mut us, mut hubs);
+    if victim == Victim::Hub {
+        eu = Region::start("eu", GATEWAYS, &[("north", &[]), ("south", &[])]).await?;
+        us = Region::start("us", GATEWAYS, &[("north", &[]), ("south", &[])]).await?;
+        let links = [("eu", &eu.addrs[..]), ("us", &us.addrs[..])];
+        hubs = vec![Region::start("north", 1, &links).await?];
+        hubs.push(Region::start("south", 1, &links).await?);
+    } else {
+        eu = Region::start("eu", GATEWAYS, &[("us", &[])]).await?;
+        us = Region::start("us", GATEWAYS, &[("eu", &eu.addrs)]).await?;
+        hubs = Vec::new();
+    }
+    sleep(SETTLES).await;
+    let (from, to) = (eu.peers[0].cache("users")?, us.peers[0].cache("users")?);
+    cross(&from, &to, 0).await?;
+    ensure!(to.reserve("kept").fill(()), "the regions have not settled");
+    let gateways = match victim {
+        Victim::Importing => &mut us.gateways,
+        Victim::Serving => &mut eu.gateways,
+        // Of two ways the first by name is taken.
+        Victim::Hub => &mut hubs[0].gateways,
+    };
+    let has_carried = |status: Status| status.imported + status.exported > 0;
+    let busy = gateways.iter_mut().position(|one| one.status().is_ok_and(has_carried));
+    let busy = gateways.remove(busy.context("no gateway has carried it")?);
+    std::thread::spawn(move || {
+        std::thread::sleep(after);
+        drop(busy);
+    });
+    let (began, mut longest) = (Instant::now(), Duration::ZERO);
+    for key in (1..u64::MAX).take_while(|_| began.elapsed() < after + WATCHED) {
+        longest = longest.max(cross(&from, &to, key).await?);
+    }
+    Ok((longest, to.get("kept").is_none()))
+}
+
+/// So many trials, one after another.
+pub(super) async fn measure(victim: Victim, trials: u32) -> anyhow::Result<Gaps> {
+    let (mut gaps, mut flushes) = (Vec::new(), 0);
+    for number in 1..=trials {
+        // Each at another point between the gateways' timers.
+        let (gap, is_flushed) =
+            trial(victim, Duration::from_secs(1) * number / (trials + 1)).await?;
+        gaps.push(gap.as_secs_f64() * 1e3);
+        flushes += u32::from(is_flushed);
+    }
+    let worst_ms = gaps.iter().copied().fold(0.0, f64::max);
+    Ok(Gaps { median_ms: report::median(gaps), worst_ms, flushes })
+}
