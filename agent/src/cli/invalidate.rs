@@ -59,7 +59,8 @@ pub(super) struct InvalidateArgs {
     #[arg(long, value_name = "TAG")]
     tag: Vec<String>,
     /// Drop every key that begins so
-    #[arg(long, value_name = "TEXT")]
+    // An unset variable of a shell must not drop everything.
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Vec<String>,
     /// Drop every key that matches: * is any text, ? any byte, and \ takes their meaning away
     #[arg(long, value_name = "TEXT")]
@@ -97,7 +98,7 @@ pub(super) struct InvalidateArgs {
     /// Wait until so many other peers have applied it
     #[arg(long, value_name = "PEERS")]
     acked: Option<usize>,
-    /// In so many zones
+    /// These others are in so many zones
     #[arg(long, value_name = "ZONES", requires = "acked")]
     zones: Option<usize>,
     /// Wait until this region has it, and others that are named

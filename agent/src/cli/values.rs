@@ -127,7 +127,9 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
     let done: WrittenAnswer = answer.read()?;
     answer.print(args.place.asked.client.output, |answer: &WrittenAnswer| {
         match answer.acked_only {
-            Some(holders) => format!("set, but in time {holders} others had it\n"),
+            Some(holders) => {
+                format!("set, but confirmed in time by only {holders} of the others\n")
+            }
             None => "set\n".to_owned(),
         }
     })?;

@@ -18,7 +18,8 @@ use crate::http::watch_line::WatchLine;
 /// Ends when the agent leaves, after --count records, or when the reader closes the pipe; an agent that ends
 /// before the count is reached is a failure. With --output json each line is one JSON object; its `type` is
 /// hello, applied, flushed, lagged, keepalive or end. The last `cursor` among them is for --after: another
-/// watcher goes on there, at any agent of the mesh.
+/// watcher goes on there, at any agent of the mesh. Only the last of the records that come at once has a cursor,
+/// so --count may end before one.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -43,7 +44,7 @@ pub(super) struct WatchArgs {
     /// Only keys that match: * stands for any text, ? for one byte
     #[arg(long, value_name = "PATTERN", group = "keys")]
     pattern: Option<String>,
-    /// Go on after this cursor; 0 begins with the oldest record that the agent has
+    /// Go on after a cursor of --output json; 0 begins with the oldest record
     #[arg(long, value_name = "CURSOR")]
     after: Option<Cursor>,
     /// End after so many records
