@@ -27,6 +27,7 @@ use weft_proto::wire::batch::Records;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::{RecordKind, split_message};
 
+use self::bound::Replaced;
 use self::held::HeldValues;
 use self::shares::SharedValues;
 use super::leases::Leases;
@@ -103,6 +104,8 @@ struct Known {
     joined: bool,
     /// Who has seen it live, or was seen by it, and when first.
     met: BTreeMap<PeerAt, Duration>,
+    /// Another process has started under its name.
+    replaced: Option<Replaced>,
     /// When it began: its caches were empty until then.
     born: u64,
     born_at: Duration,
@@ -235,6 +238,7 @@ impl Judge {
         let order = self.order;
         let known = self.known(at);
         (known.born, known.born_at) = (order, sim.now());
+        self.replace_namesakes(sim, at);
     }
 
     /// The source changes; returns the new version.
@@ -404,7 +408,13 @@ impl Judge {
             Note::Issued(at, arrival) => self.issued(sim, *at, arrival),
             Note::Applied(at, arrival) => self.applied(sim, *at, arrival),
             Note::Flushed(at, flush) => self.flushed(sim, *at, flush),
-            Note::Member(at, MemberEvent::Up(seen)) => self.meet(sim, *at, seen.peer()),
+            Note::Member(at, MemberEvent::Up(seen)) => {
+                self.meet(sim, *at, seen.peer());
+                self.meet_replaced(sim, *at, seen.origin());
+            }
+            Note::Member(at, MemberEvent::Renamed { new, .. }) => {
+                self.meet_replaced(sim, *at, new.origin());
+            }
             Note::Left(at, true) => self.left_confirmed(sim, *at),
             Note::Member(..) | Note::Left(..) => {}
         }

@@ -3,14 +3,28 @@
 //! In: what was published and when, and which processes have met. Out: a finding for each hit that the
 //! bound forbids.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft_proto::id::PeerId;
+use weft_proto::id::{Origin, PeerId};
 
 use super::{Judge, Publish, bit, key_text};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
+
+/// So long at least peers wait for a process whose name another has taken: three seconds, on the
+/// fastest clock.
+const REPLACED_AWAITED: Duration = Duration::from_millis(2_700);
+
+/// A process that ran when another started under its name.
+#[derive(Debug)]
+pub(super) struct Replaced {
+    since: Duration,
+    /// The stream that it had then.
+    origin: Origin,
+    /// Who has met it with another stream, and when first.
+    met_again: BTreeMap<PeerAt, Duration>,
+}
 
 impl Judge {
     /// No hit is older than the bound: nothing newer was published so long ago.
@@ -65,6 +79,7 @@ impl Judge {
                 && publish.counts
                 && !left_out()
                 && !self.are_strangers(at, publish.by, publish.at)
+                && !self.passes_for_dead(sim, at, publish)
         };
         let newer = self.by_key[key as usize].iter().rev().map(|&place| self.publishes[place]);
         newer.filter(|publish| publish.at < since && publish.version > version).find(survives)
@@ -78,6 +93,38 @@ impl Judge {
             self.known(at).met.entry(by).or_insert(now);
             self.known(by).met.entry(at).or_insert(now);
         }
+    }
+
+    /// A process starts: those that run under its name are replaced.
+    pub(super) fn replace_namesakes(&mut self, sim: &Sim, new: PeerAt) {
+        for old in sim.live().filter(|&old| old != new) {
+            let origin = sim.node(old).origin();
+            if origin.peer == sim.node(new).origin().peer {
+                let replaced = Replaced { since: sim.now(), origin, met_again: BTreeMap::new() };
+                self.known(old).replaced.get_or_insert(replaced);
+            }
+        }
+    }
+
+    /// A process hears of a member, which may be one that was replaced.
+    pub(super) fn meet_replaced(&mut self, sim: &Sim, at: PeerAt, member: Origin) {
+        if let Some(by) = sim.live().find(|&by| sim.node(by).origin() == member)
+            && let Some(replaced) = &mut self.known(by).replaced
+            && replaced.origin != member
+        {
+            replaced.met_again.entry(at).or_insert_with(|| sim.now());
+        }
+    }
+
+    /// Whether the writer was replaced, and unheard of for so long that the reader had to take that
+    /// for a restart. What it publishes after they have met again counts.
+    fn passes_for_dead(&self, sim: &Sim, at: PeerAt, publish: &Publish) -> bool {
+        self.known[publish.by.0].replaced.as_ref().is_some_and(|replaced| {
+            let unheard_until = replaced.met_again.get(&at).copied().unwrap_or_else(|| sim.now());
+            at != publish.by
+                && unheard_until >= replaced.since + REPLACED_AWAITED
+                && publish.at < unheard_until
+        })
     }
 
     /// Whether two processes were in two meshes then that had never met: those who start again

@@ -447,3 +447,28 @@ fn acknowledgements_after_a_group_are_of_its_last_record() {
     let acks = sim.acked(a, 1);
     assert_eq!(asked(&mut sim, acks).unwrap().seq, 3);
 }
+
+#[test]
+fn who_is_replaced_while_cut_off_passes_for_dead_and_loses_nothing() {
+    let (mut sim, [reader, _, old]) = mesh_with(15, ["a", "b", "c"], |peer| peer.strict = true);
+    let is_fresh = |sim: &Sim, at| sim.horizon_lag(at).is_some_and(|lag| lag < SECOND);
+    let [read, written] = [reader, old].map(|at| sim.cache::<u32>(at, "users"));
+    sim.run_until("a has a horizon", 5 * SECOND, |sim| is_fresh(sim, reader));
+    read.reserve("ann").fill(1);
+    sim.split(&[0, 1], &[2], true);
+    written.invalidate("ann").try_now().unwrap();
+    sim.run_for(10 * SECOND);
+    assert!(!is_fresh(&sim, reader), "it is waited for while its name is its own");
+
+    sim.start("c");
+    sim.split(&[3], &[2], true);
+    sim.run_until("a takes it for a restart", 10 * SECOND, |sim| is_fresh(sim, reader));
+    assert_eq!(read.get("ann"), Some(1));
+    assert!(!is_fresh(&sim, old), "its own readers are not misled");
+
+    sim.mend();
+    sim.run_until("its write has arrived", 40 * SECOND, |_| read.get("ann").is_none());
+    sim.run_until("all have a bound again", 40 * SECOND, |sim| {
+        sim.agree() && sim.live().all(|at| is_fresh(sim, at))
+    });
+}
