@@ -5,7 +5,7 @@
 #                         | eu        link       us |
 #   eu-2 192.168.61.12 ---+   eu-1 == .60.0/24 == us-1   +--- us-2 192.168.62.12
 #
-# `vagrant up`, then `vagrant ssh eu-2 -c 'weft regions list'`. Built from this tree; to build it again after a change:
+# `vagrant up`, then `vagrant ssh eu-2 -c 'weft regions'`. Built from this tree; to build it again after a change:
 # `vagrant rsync && vagrant provision`. Works with the virtualbox and the libvirt provider.
 
 require "fileutils"

@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use weft::{Cache, EntryOptions, Gateway, Held, Key, Mesh, Raw, WatchEvent, WatchFilter};
+use weft::{
+    Cache, EntryOptions, Gateway, Held, Key, Mesh, Priority, Raw, Stage, WatchEvent, WatchFilter,
+};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -53,8 +55,9 @@ async fn profiles(eu: &Mesh, us: &Mesh, ap: &Mesh) -> Result<()> {
     let plain = EntryOptions::new();
     let there = with_value(us, "profiles", "ann", &plain)?;
     let elsewhere = with_value(ap, "profiles", "ann", &plain)?;
-    eu.invalidate("profiles", "ann").reason("a new address").await?;
-    eu.regions().await?.arrived_in("us", PATIENCE).await?;
+    let (regions, change) =
+        (eu.regions().await?, eu.invalidate("profiles", "ann").reason("a new address"));
+    change.wait(&regions, Stage::Applied).in_regions(["us"]).await?;
     assert_eq!(there.get("ann"), None);
     println!("profiles: us has dropped the old one");
     until(|| elsewhere.get("ann").is_none()).await?;
@@ -68,7 +71,11 @@ async fn prices(eu: &Mesh, us: &Mesh) -> Result<()> {
     let page = EntryOptions::new().depends_on("price/7");
     assert!(shop.reserve("page/7").fill_with_options("12.00".to_owned(), &page));
     let mut watch = us.watch(WatchFilter::namespace("shop")).await;
-    eu.invalidate("shop", "price/7").cascade().reason("a sale begins").await?;
+    eu.invalidate("shop", "price/7")
+        .cascade()
+        .priority(Priority::High)
+        .reason("a sale begins")
+        .await?;
     let stock: Vec<String> = (0..20_000).map(|article| format!("stock/{article}")).collect();
     eu.cache::<String>("shop")?.invalidate_keys(&stock).await?;
     let mut dropped = 0;
@@ -117,9 +124,7 @@ async fn main() -> Result<()> {
     let addr = eu.gateway.addr().ok_or("it listens")?.to_string();
     let us = region("us", &key, &["eu"], Some(&addr)).await?;
     let ap = region("ap", &key, &["eu"], Some(&addr)).await?;
-    for other in ["us", "ap"] {
-        eu.mesh.regions().await?.arrived_in(other, PATIENCE).await?;
-    }
+    eu.mesh.regions().await?.wait(Stage::Applied).in_regions(["us", "ap"]).await?;
     let held = |region: &Region, name| region.mesh.held::<String>(name, Raw).open();
     let [here, there] = [held(&eu, "sessions").await?, held(&us, "sessions").await?];
     profiles(&eu.mesh, &us.mesh, &ap.mesh).await?;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Two regions on this machine, with two gateways each: one gateway is killed and another one hangs while keys are
+# Two regions on this machine, with two gateways each: one gateway is killed and the link is cut while keys are
 # invalidated, and in the end both regions must have dropped the same ones.
 #
 #   scripts/demo-regions.sh          builds weft in release mode, and shows it in half a minute
@@ -54,7 +54,7 @@ agent() {
 
 mesh() { logged "$1" ' addr=\K[^ ]+'; }
 gateway() { logged "$1" 'listens=Some\(\K[^)]+'; }
-connected() { "$weft" regions list --agent "${http[$1]}" | grep -q "^$2 *2 .* connected"; }
+connected() { "$weft" regions --agent "${http[$1]}" | grep -q "^$2 *2 .* connected"; }
 
 (umask 077 && "$weft" keys new > "$dir/link.key" 2> /dev/null)
 carries=(--carry users --link-key-file "$dir/link.key")
@@ -76,6 +76,7 @@ for name in eu-3 us-3; do
   until_done "the watch" grep -q watching "$dir/$name.watch"
 done
 
+is_cut() { "$weft" regions --agent "${http[us-3]}" | grep -q 'not connected'; }
 imports() { "$weft" status --agent "${http[$1]}" | grep -q 'connected, imports'; }
 importer=us-1 other=us-2
 imports us-1 || { importer=us-2 other=us-1; }
@@ -88,16 +89,21 @@ for ((part = 0; part < 20; part++)); do
       wait "${pids[$importer]}" 2> /dev/null || true
       ;;
     12)
-      echo "eu-1 hangs for two seconds"
-      kill -STOP "${pids[eu-1]}"
-      (sleep 2 && kill -CONT "${pids[eu-1]}") &
+      echo "cutting the link: both gateways of eu hang"
+      kill -STOP "${pids[eu-1]}" "${pids[eu-2]}"
+      until_done "the cut" is_cut
+      ;;
+    16)
+      "$weft" regions --agent "${http[us-3]}"
+      echo "they go on, and dial again"
+      kill -CONT "${pids[eu-1]}" "${pids[eu-2]}"
       ;;
   esac
   seq $((part * keys / 20)) $(((part + 1) * keys / 20 - 1)) \
     | "$weft" invalidate -n users --stdin --agent "${http[eu-3]}" > "$dir/published"
   sleep 0.2
 done
-until_done "that us has everything" "$weft" regions wait us --agent "${http[eu-3]}"
+until_done "that us has everything" "$weft" op --wait applied --agent "${http[eu-3]}"
 
 dropped() { grep -o ' key #[0-9a-f]*' "$dir/$1.seen" | sort -u; }
 has_seen_all() { (($(dropped "$1" | wc -l) >= keys)); }
@@ -107,7 +113,7 @@ for ((look = 0; look < 50; look++)); do
   sleep 0.1
 done
 missing=$(comm -23 <(dropped eu-3) <(dropped us-3) | wc -l)
-"$weft" regions list --agent "${http[us-3]}"
+"$weft" regions --agent "${http[us-3]}"
 echo
 if ((missing > 0)); then
   echo "$missing of $keys keys are LOST: us has not dropped them"

@@ -41,30 +41,31 @@ pub use coherence::Json;
 pub use coherence::Postcard;
 pub use coherence::{
     Ack, AckError, AckEvent, AckEvents, Acked, Acks, Answer, BeginGroupWrite, BeginWrite, Behind,
-    Cache, CacheBuilder, CacheError, Codec, CodecError, ConsistencyToken, EntryOptions, FetchError,
-    Figure, GroupWrite, Held, HeldBuilder, HeldError, HeldMaps, HeldMeta, HeldState, HeldWrite,
-    InvalidToken, Invalidate, KeyTooLong, Lease, LeaseCall, Load, LoadError, Loaded, Loader,
-    LoadingBuilder, LoadingCache, Message, Missing, NAMESPACES_MAX, NamespaceError, Pages, Past,
-    Policy, PolicyError, PublishError, Publishing, Raw, RecordId, Reservation, Reservations,
-    RestoreError, Restored, Scan, Snapshot, Stale, Transaction, TransactionError, Versioned, Write,
-    WriteError, Written, check_join,
+    Cache, CacheBuilder, CacheError, Codec, CodecError, CoherenceState, ConsistencyToken,
+    EntryOptions, FetchError, Figure, GroupWrite, Held, HeldBuilder, HeldError, HeldMaps, HeldMeta,
+    HeldState, HeldWrite, InvalidScope, InvalidToken, Invalidate, KeyTooLong, Lease, LeaseCall,
+    Load, LoadError, Loaded, Loader, LoadingBuilder, LoadingCache, Message, Missing,
+    NAMESPACES_MAX, NamespaceError, Pages, Past, Policy, PolicyError, PublishError, Publishing,
+    Raw, RecordId, Reservation, Reservations, RestoreError, Restored, Scan, Scope, Snapshot, Stale,
+    Transaction, TransactionError, Versioned, Write, WriteError, Written, check_join,
 };
 pub use mesh::{
-    AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HeldFigures, HorizonPolicy,
-    HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal,
-    KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind, Metrics, Multicast,
-    MulticastError, MulticastStatus, QUEUE_RECORDS_DEFAULT, SOCKET_BUFFER_DEFAULT, Sample,
-    SeedSpec, SocketStatus, StartError, Status, StreamState, StreamStatus, Suite, Traffic,
-    WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
+    AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HealthRules, HeldFigures,
+    HorizonPolicy, HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId,
+    KeyRefusal, KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind,
+    Metrics, Multicast, MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT,
+    SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, SocketStatus, StartError, Status, StreamState,
+    StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
 };
 #[cfg(feature = "regions")]
 pub use region::{
-    Gateway, GatewayBuilder, GatewayError, GatewayStatus, KnownRegion, RegionHorizon, RegionStatus,
-    Regions,
+    FederatedKey, Gateway, GatewayBuilder, GatewayError, GatewayStatus, InvalidFederatedKey,
+    InvalidStage, KnownRegion, Operation, OperationError, Progress, RegionHorizon, RegionStatus,
+    Regions, Stage, Wait,
 };
 pub use watch::{
     Applied, AppliedBatch, AppliedRun, BatchWatch, Cursor, FlushCause, Flushed, FlushedNamespace,
-    InvalidCursor, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter,
+    InvalidCursor, InvalidTopic, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter,
 };
 pub use weft_cache::{CacheStats, Entry, InvalidPattern, Removal, RemovalCause, Version};
 pub use weft_proto::time::Times;

@@ -16,7 +16,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
-use weft::{Gateway, Held, Key, Mesh, Raw};
+use weft::{Gateway, Held, Key, Mesh, Raw, Stage};
 
 use self::kills::{Gaps, Victim};
 use crate::Output;
@@ -144,7 +144,8 @@ async fn write_p99<T>(mesh: &Mesh, done: impl Future<Output = T>) -> anyhow::Res
 
 async fn arrived(from: &Region, to: &Region) -> anyhow::Result<()> {
     let regions = from.peer().regions().await?;
-    Ok(regions.arrived_in(to.name, PATIENCE).await?)
+    regions.wait(Stage::Imported).in_regions([to.name]).timeout(PATIENCE).await?;
+    Ok(())
 }
 
 /// How old a peer takes another region to be at most, 99 % of a calm time, in milliseconds.

@@ -102,6 +102,12 @@ impl LoadCounts {
 }
 
 impl CacheStats {
+    /// `hits / (hits + misses)`, and 0 before there are any.
+    #[must_use]
+    pub fn hit_rate(&self) -> f64 {
+        self.hits as f64 / self.hits.saturating_add(self.misses).max(1) as f64
+    }
+
     /// All that is counted, as metrics: name, number and what it says. A field that is not here does not compile.
     /// Names that end in `_total` are counters, the others gauges.
     #[must_use]

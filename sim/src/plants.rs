@@ -25,7 +25,8 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         report(plant.name(), SEEDS, !results.failed.is_empty())?;
     }
     for (name, planted) in regions::PLANTS {
-        let is_found = !first(REGION_SEEDS)?.play(|seed| regions::play(seed, planted).is_empty());
+        let is_found = !first(REGION_SEEDS)?
+            .play(|seed| regions::play(seed, planted, regions::Ending::Brief).is_empty());
         report(name, REGION_SEEDS, is_found)?;
     }
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })

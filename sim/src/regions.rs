@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
 use weft::sim::campaign::FailedSeed;
-use weft::sim::regions::{PLANTS, Planted, play};
+use weft::sim::regions::{Ending, PLANTS, Planted, play};
 
 use crate::output::{self, BROKEN};
 use crate::{SeedArgs, complain};
@@ -16,6 +16,9 @@ use crate::{SeedArgs, complain};
 pub(crate) struct RegionsArgs {
     #[command(flatten)]
     runs: SeedArgs,
+    /// End each run as soon as all is well again
+    #[arg(long)]
+    brief: bool,
     /// Switch off one mechanism in all gateways, to see that it is noticed
     #[arg(long, value_name = "MECHANISM", value_parser = plant)]
     plant: Option<(&'static str, Planted)>,
@@ -31,7 +34,7 @@ pub(crate) fn run(args: &RegionsArgs) -> anyhow::Result<ExitCode> {
     let (name, planted) = args.plant.unwrap_or_default();
     let (played, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     seeds.play(|seed| {
-        let findings = play(seed, planted);
+        let findings = play(seed, planted, if args.brief { Ending::Brief } else { Ending::Full });
         played.fetch_add(1, Relaxed);
         let is_well = findings.is_empty();
         if !is_well {

@@ -186,7 +186,10 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         self.open = false;
         let Some(place) = self.place.take() else { return true };
         let record = self.cache.shared.space.group_record(&self.keys);
-        let published = place.push(Outgoing { note: self.note.take(), ..record });
+        let keys = self.keys.iter().map(|(_, key)| &key[..]);
+        let note =
+            self.cache.registry().scopes.for_keys(self.cache.namespace(), keys, self.note.take());
+        let published = place.push(Outgoing { note, ..record });
         if !published {
             self.remove();
         }

@@ -35,6 +35,7 @@ use weft_cache::Pattern;
 /// | [`.blocking()`](Self::blocking) | blocks the thread: for code outside a runtime |
 /// | [`.token()`](Self::token)`.await` | waits, and returns a [`ConsistencyToken`] |
 /// | [`.acked(n)`](Self::acked)`.await` | waits until `n` other peers have applied it |
+/// | `.wait(&regions, stage).await` | waits until other regions have it; with the feature `regions` |
 /// | [`.local()`](Self::local) | drops values here only, and never waits |
 ///
 /// ```
@@ -177,8 +178,8 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     }
 
     /// Drops it in this region and in these others only, of those that [gateways](crate::MeshBuilder::separate_regions) carry the
-    /// namespace to: at most 32. With none it does not leave this one. In all of them, unless this is called. It passes through
-    /// none that isn't named: where links are cut, it may come late, and nobody there knows that it is missing.
+    /// namespace to: at most 32. With none it does not leave this one. Unless this is called, the [scope](crate::Scope) of
+    /// each key decides. Regions that are not named pass it on, and drop nothing.
     pub fn only_regions<R: AsRef<str>>(mut self, regions: impl IntoIterator<Item = R>) -> Self {
         let mut labels = Vec::new();
         for region in regions {
@@ -320,6 +321,38 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     }
 }
 
+#[cfg(feature = "regions")]
+impl<K: AsRef<[u8]>> Invalidate<'_, K> {
+    pub(crate) fn namespace(&self) -> &str {
+        match self.target.space {
+            Named::Cache(_, space) => space.name.as_str(),
+            Named::Name(name) => name,
+        }
+    }
+
+    /// The regions that any of it goes to, where its namespace is carried; `None` for all.
+    pub(crate) fn regions(&self) -> Option<std::collections::BTreeSet<String>> {
+        let (scopes, note) = (&self.target.registry.scopes, self.options.note.clone());
+        let keys = match &self.what {
+            What::Key(key) => std::slice::from_ref(key),
+            What::Keys(_, keys) => keys,
+            What::Broad(..) => &[],
+        };
+        let stays = self.target.within(|space, cache| {
+            let stays = |key: &K| cache.is_some_and(|cache| !cache.publishes(key.as_ref()));
+            Ok(space.is_local || !keys.is_empty() && keys.iter().all(stays))
+        });
+        if stays == Ok(true) || note.as_ref().is_some_and(|note| note.targets.is_some()) {
+            return Some([].into());
+        }
+        let note = match keys {
+            [] => scopes.for_any(self.namespace(), note),
+            keys => scopes.for_keys(self.namespace(), keys.iter().map(AsRef::as_ref), note),
+        };
+        Some(note?.regions.as_ref()?.iter().map(ToString::to_string).collect())
+    }
+}
+
 impl<'a> Invalidate<'a> {
     pub(crate) fn all(target: Target<'a>) -> Self {
         Self::new(target, What::Broad(RecordKind::Namespace, None))
@@ -412,9 +445,10 @@ impl Options {
     }
 
     /// What tells the others to drop a key.
-    fn record(&self, space: &Space, hash: KeyHash, key: &[u8]) -> Outgoing {
+    fn record(&self, target: &Target<'_>, space: &Space, hash: KeyHash, key: &[u8]) -> Outgoing {
         let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
-        Outgoing { kind, note: self.note.clone(), ..space.record(hash, key) }
+        let note = target.registry.scopes.for_keys(space.name.as_str(), [key], self.note.clone());
+        Outgoing { kind, note, ..space.record(hash, key) }
     }
 }
 
@@ -435,7 +469,7 @@ impl Target<'_> {
                 options.drop_key(self, cache, key);
             }
             if let Some(mut slots) = slots {
-                slots.push(options.record(space, hash, key));
+                slots.push(options.record(self, space, hash, key));
             }
             Ok(())
         })
@@ -444,8 +478,9 @@ impl Target<'_> {
     fn drop_keys<K: AsRef<[u8]>>(&self, keys: &[K], options: &Options) -> Result<(), PublishError> {
         self.within(|space, cache| {
             // Keys are asked for their bytes before anything changes: that is the application's code.
-            let record =
-                |key: &K| options.record(space, self.publisher.hash(key.as_ref()), key.as_ref());
+            let record = |key: &K| {
+                options.record(self, space, self.publisher.hash(key.as_ref()), key.as_ref())
+            };
             let records: Vec<Outgoing> = keys.iter().map(record).collect();
             let all = options.needs_others();
             let publishes = |cache: &dyn AnyCache, key: &K| all || cache.publishes(key.as_ref());
@@ -488,7 +523,8 @@ impl Target<'_> {
             }
             if let Some(mut slots) = slots {
                 let record = space.broad_record(kind, text);
-                slots.push(Outgoing { note: options.note.clone(), ..record });
+                let note = self.registry.scopes.for_any(space.name.as_str(), options.note.clone());
+                slots.push(Outgoing { note, ..record });
             }
             Ok(())
         })

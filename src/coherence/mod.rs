@@ -16,6 +16,7 @@
 //! | `transaction` | changes that a local cache decides by what it holds |
 //! | `push` | values that travel with their change |
 //! | `policy` | how the values of some keys are kept |
+//! | `scope` | to which other regions their changes go |
 //! | `publishing` | three ways to wait for room in the queue |
 //! | `load` | reading through |
 //! | `loading` | caches that load by themselves |
@@ -24,6 +25,7 @@
 //! | `blocks` | files that are there whole or not at all |
 //! | `resume` | caches that outlive their process |
 //! | `scan` | all entries, one after another |
+//! | `state` | one word for what a cache has of a key |
 //! | `registry` | namespaces by name and number |
 //! | `housekeeper` | the thread that sweeps the caches |
 //! | `publisher` | what each call needs that publishes: hash function and queue |
@@ -63,6 +65,8 @@ mod registry;
 mod reservation;
 mod resume;
 mod scan;
+mod scope;
+mod state;
 mod token;
 mod token_service;
 mod transaction;
@@ -107,7 +111,7 @@ pub use publishing::Publishing;
 pub use push::Versioned;
 pub(crate) use questions::any_question;
 #[cfg(feature = "regions")]
-pub(crate) use questions::{Ask, Question};
+pub(crate) use questions::{Question, ask, has_reached};
 #[cfg(feature = "regions")]
 pub(crate) use queue::Outgoing;
 pub(crate) use queue::{PublishQueue, WRITES_PATIENCE};
@@ -116,8 +120,9 @@ pub use reservation::{Reservation, Reservations};
 pub(crate) use resume::marks_of;
 pub use resume::{RestoreError, Restored};
 pub use scan::Scan;
-#[cfg(feature = "regions")]
-pub(crate) use token::Request;
+pub(crate) use scope::Scopes;
+pub use scope::{InvalidScope, Scope};
+pub use state::CoherenceState;
 pub use token::{Behind, ConsistencyToken, InvalidToken};
 pub(crate) use token_service::Tokens;
 pub use transaction::{Transaction, TransactionError};

@@ -56,6 +56,8 @@ impl Call for PassOn<'_> {
                 }
             };
             match cache {
+                // It only passes through this region.
+                _ if record.note.as_ref().is_some_and(|note| note.targets.is_some()) => {}
                 Some(cache) => drop_here(cache, record),
                 None => self.registry.resumption().unheard_of(name),
             }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use weft_cache::BootTime;
 use weft_proto::error::DropReason;
 use weft_proto::id::{Namespace, Origin, PeerId};
 use weft_proto::limits::NAMESPACE_BYTES_MAX;
@@ -19,7 +20,7 @@ use weft_proto::wire::bytes::{Reader, Write as _};
 
 use super::loading::any_load;
 use super::registry::Registry;
-use super::token::{Request, TokenRequests};
+use super::token::{Request, TokenRequests, Who};
 
 /// Questions and answers that are longer are not carried.
 pub(super) const BYTES_MAX: usize = 1 << 20;
@@ -27,6 +28,11 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 pub(super) const NOBODY: &[u8] = &[0];
 /// Somebody would, but not this one now: the asker is to see for itself.
 pub(super) const YOURSELF: &[u8] = &[1];
+
+/// What is asked about this name is a token: every peer answers when it has reached that, or has waited for so long.
+const TOKENS: &str = "weft.tokens";
+const TOKEN_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const REACHED: &[u8] = &[2];
 
 /// After so long without a word whoever waits asks again, and after so many times without any the other one counts as gone.
 const AGAIN: Duration = Duration::from_millis(200);
@@ -205,9 +211,41 @@ impl Question {
 fn ask_cache(registry: &Registry, name: &Namespace, of: Of, bytes: Vec<u8>) {
     let requests = Arc::clone(registry.token_requests());
     let question = Question { of, bytes, requests, is_answered: false };
-    if let Some(cache) = registry.cache_named(name.as_str()) {
+    if name.as_str() == TOKENS {
+        if let Some(token) = str::from_utf8(&question.bytes).ok().and_then(|text| text.parse().ok())
+        {
+            let deadline = Instant::from_nanos(registry.time().now().as_nanos()) + TOKEN_PATIENCE;
+            let (deadline, reached) =
+                (BootTime::from_nanos(deadline.as_nanos()), Who::Peer(question));
+            registry.token_requests().ask(Request::Reach { token, deadline, reached });
+        }
+    } else if let Some(cache) = registry.cache_named(name.as_str()) {
         cache.asked(question);
     }
+}
+
+/// What a peer answers about a namespace; `None` if it says nothing.
+#[cfg(feature = "regions")]
+pub(crate) async fn ask(
+    registry: &Registry,
+    to: PeerId,
+    namespace: &str,
+    question: Vec<u8>,
+) -> Option<Vec<u8>> {
+    let (answer, answered) = oneshot::channel();
+    let ask = Ask { to, namespace: Namespace::new(namespace).ok()?, question, answer };
+    registry.token_requests().ask(Request::Ask(ask));
+    weft_cache::sync::woken(answered).await.ok()
+}
+
+/// Whether a peer says, within a second or so, that it has applied all of a token.
+#[cfg(feature = "regions")]
+pub(crate) async fn has_reached(
+    registry: &Registry,
+    peer: PeerId,
+    token: &super::ConsistencyToken,
+) -> bool {
+    ask(registry, peer, TOKENS, token.to_string().into()).await.as_deref() == Some(REACHED)
 }
 
 impl Drop for Question {

@@ -34,6 +34,7 @@ use super::housekeeper::Housekeeper;
 use super::questions::Question;
 use super::queue::Outgoing;
 use super::resume::Resumption;
+use super::scope::Scopes;
 use super::token::TokenRequests;
 use weft_cache::sync::{DECODES, ask_again_for_threads, drops_state};
 use weft_cache::{CacheStats, Horizon, LeaseRefused, NoMemory, Pattern, TimeSource};
@@ -262,6 +263,8 @@ pub(crate) struct Registry {
     horizon: Arc<Horizon>,
     token_requests: Arc<TokenRequests>,
     spaces: Arc<Spaces>,
+    /// To which other regions changes go.
+    pub(crate) scopes: Scopes,
     /// None where somebody else keeps the caches' house.
     housekeeper: Option<Housekeeper>,
     /// What is known of an earlier process.
@@ -280,6 +283,7 @@ impl Registry {
             horizon: Arc::new(horizon),
             token_requests: Arc::new(TokenRequests::new()),
             spaces: Arc::default(),
+            scopes: Scopes::default(),
             housekeeper: Some(Housekeeper::new()),
             resumption: Resumption::default(),
             time: TimeSource::default(),

@@ -21,6 +21,7 @@ mod groups;
 mod loads;
 mod policies;
 mod pushes;
+mod states;
 mod writes;
 
 /// Far longer than anything here takes; a test that waits this long has found a hang.

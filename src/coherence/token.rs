@@ -29,7 +29,7 @@ use super::ack_log::AckLog;
 use super::acks::{AckError, AckRequest, KnownMember};
 use super::error::PublishError;
 use super::handle::Cache;
-use super::questions::Ask;
+use super::questions::{Ask, Question, REACHED};
 use weft_cache::sync::{Home, woken};
 use weft_cache::{BootTime, TimeSource};
 
@@ -82,10 +82,18 @@ impl ConsistencyToken {
     }
 
     /// The region that it was made in, where [regions are separate](crate::MeshBuilder::separate_regions). In another one it first
-    /// has to be have arrived: see `Regions::arrived_here`.
+    /// has to have arrived: see `Regions::arrived_here`.
     #[must_use]
     pub fn region(&self) -> Option<&str> {
         self.region.as_ref().map(Label::as_str)
+    }
+
+    /// Without what its peer had only seen. That may have had another name at first.
+    #[cfg(feature = "regions")]
+    pub(crate) fn own_part(mut self, began_as: PeerId) -> Self {
+        let own = self.marks.first().map(|(origin, _)| origin.peer);
+        self.marks.retain(|(origin, _)| origin.peer == began_as || Some(origin.peer) == own);
+        self
     }
 
     /// What has to be applied.
@@ -164,9 +172,27 @@ pub(crate) enum Request {
         token: ConsistencyToken,
         /// On the loop's clock.
         deadline: BootTime,
-        /// The answer.
-        reached: oneshot::Sender<()>,
+        /// Who is told.
+        reached: Who,
     },
+}
+
+/// Who waits for a token. Dropped, it is told that the caches here are behind.
+#[derive(Debug)]
+pub(crate) enum Who {
+    Caller(oneshot::Sender<()>),
+    Peer(Question),
+}
+
+impl Who {
+    /// It is reached.
+    pub(super) fn tell(self) {
+        match self {
+            // It may have stopped waiting.
+            Self::Caller(caller) => drop(caller.send(())),
+            Self::Peer(question) => question.answer(REACHED.to_vec()),
+        }
+    }
 }
 
 /// Where requests lie until the loop takes them.
@@ -367,7 +393,8 @@ impl TokenRequests {
         let end = BootTime::from_nanos(u64::try_from(end.as_nanos()).unwrap_or(u64::MAX));
         // Nobody's record has this number.
         let never = (Origin { peer: PeerId(u64::MAX), boot: Boot(u64::MAX) }, Seq(u64::MAX));
-        let (reached, is_reached) = oneshot::channel();
+        let (caller, is_reached) = oneshot::channel();
+        let reached = Who::Caller(caller);
         let request =
             Request::Reach { token: ConsistencyToken::new([never]), deadline: end, reached };
         if !self.ask(request) {
@@ -388,7 +415,8 @@ impl TokenRequests {
         if token.marks.is_empty() {
             return Ok(());
         }
-        let (reached, is_reached) = oneshot::channel();
+        let (caller, is_reached) = oneshot::channel();
+        let reached = Who::Caller(caller);
         if !self.ask(Request::Reach { token: token.clone(), deadline, reached }) {
             return Err(Behind);
         }

@@ -18,7 +18,7 @@ use super::ack_service::AckWaits;
 use super::acks::AckRequest;
 use super::questions::Questions;
 use super::registry::Registry;
-use super::token::{ConsistencyToken, Request, TOKEN_MARKS_MAX, TokenRequests};
+use super::token::{ConsistencyToken, Request, TOKEN_MARKS_MAX, TokenRequests, Who};
 use weft_cache::BootTime;
 
 /// Callers who wait for a token's records to arrive. Beyond it they are told that they are behind.
@@ -92,8 +92,7 @@ type Place = (Origin, Seq, u64);
 struct Waiter {
     token: ConsistencyToken,
     deadline: BootTime,
-    /// Dropped, it says that the caches here are behind.
-    reached: oneshot::Sender<()>,
+    reached: Who,
 }
 
 impl Tokens {
@@ -252,8 +251,7 @@ impl Tokens {
                 self.deadlines.insert((waiter.deadline, place));
                 self.waiting.insert(place, waiter);
             }
-            // The caller may have stopped waiting.
-            None => drop(waiter.reached.send(())),
+            None => waiter.reached.tell(),
         }
     }
 
@@ -325,7 +323,7 @@ mod tests {
             assert!(requests.ask(Request::Reach {
                 token: ConsistencyToken::new(marks),
                 deadline,
-                reached
+                reached: Who::Caller(reached)
             }));
             tokens.accept(&requests, || [0, 0]);
             is_reached

@@ -255,7 +255,9 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
             Some(text) => shared.space.push_record(*hash, text),
             None => Outgoing { kind, ..shared.space.record(*hash, key) },
         };
-        let record = Outgoing { note: self.note.take(), ..record };
+        let scopes = &shared.registry().scopes;
+        let note = scopes.for_keys(shared.space.name.as_str(), [&key[..]], self.note.take());
+        let record = Outgoing { note, ..record };
         let published = place.push(record);
         if !published {
             shared.store.remove(*hash);

@@ -12,7 +12,7 @@ use weft_proto::key::{Key, Keyring};
 use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PACKET_BYTES_SAFE};
 
 use super::Mesh;
-use crate::coherence::{self, Registry};
+use crate::coherence::{self, Registry, Scope, Scopes};
 use crate::log;
 use crate::net::{self, AdvertiseError};
 use crate::run::seeds::InvalidSeed;
@@ -43,6 +43,7 @@ pub struct MeshBuilder {
     multicast: Option<Multicast>,
     region: String,
     separate_regions: bool,
+    scopes: Vec<Scope>,
     zone: String,
     insecure: bool,
     keys: Vec<Key>,
@@ -82,6 +83,7 @@ impl MeshBuilder {
             multicast: None,
             region: String::new(),
             separate_regions: false,
+            scopes: Vec::new(),
             zone: String::new(),
             insecure: false,
             keys: Vec::new(),
@@ -149,6 +151,15 @@ impl MeshBuilder {
     /// none. What crosses between regions their gateways carry: see `Gateway`, with the feature `regions`. Default: one mesh.
     pub const fn separate_regions(mut self) -> Self {
         self.separate_regions = true;
+        self
+    }
+
+    /// Sends this peer's invalidations and writes of some keys to some regions only, where gateways carry the namespace. Call it for
+    /// each rule: the most special one that matches a key decides, and of equal ones the first. Tags, prefixes and patterns go
+    /// wherever any key of the namespace may. Leases, messages and [held](crate::Held) values go to all. Default: all regions.
+    #[must_use]
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.scopes.push(scope);
         self
     }
 
@@ -310,7 +321,9 @@ impl MeshBuilder {
             let registry = Arc::new(Registry::new(Horizon::alone()).with_time(self.time));
             return Ok(Mesh::assemble(None, registry, hasher, cluster, default_name()?, false));
         }
-        let registry = Arc::new(Registry::new(Horizon::unproven()));
+        let mut registry = Registry::new(Horizon::unproven());
+        registry.scopes = Scopes::new(self.scopes.clone());
+        let registry = Arc::new(registry);
         let (resume, errors) = coherence::marks_of(&self.resume, &hasher);
         for error in errors {
             log::warn!("what an earlier process had is lost: {error}");

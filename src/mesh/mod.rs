@@ -4,8 +4,8 @@ mod builder;
 mod keys;
 mod readiness;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use weft_proto::id::InvalidName;
@@ -23,7 +23,7 @@ use self::readiness::Readiness;
 use crate::coherence::{
     AckError, AckEvents, Acked, Acks, Cache, CacheBuilder, CacheError, Codec, ConsistencyToken,
     HeldBuilder, HeldState, Invalidate, Lease, Message, Missing, Named, PublishError, Publisher,
-    Registry, Target, acks_of,
+    Registry, Scope, Target, acks_of,
 };
 pub use crate::directory::InvalidFact;
 use crate::log;
@@ -33,8 +33,9 @@ use crate::run::{LOOP_FAILED, Running};
 pub use crate::run::{Multicast, StartError};
 use crate::view::View;
 pub use crate::view::{
-    Family, Flushes, HeldFigures, HorizonPolicy, HorizonStatus, Member, MemberState, MetricKind,
-    Metrics, MulticastStatus, Sample, SocketStatus, Status, StreamState, StreamStatus, Traffic,
+    Family, Flushes, HealthRules, HeldFigures, HorizonPolicy, HorizonStatus, Member, MemberState,
+    MetricKind, Metrics, MulticastStatus, OperationStats, Sample, SocketStatus, Status,
+    StreamState, StreamStatus, Traffic,
 };
 use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 use weft_cache::BootTime;
@@ -73,6 +74,7 @@ struct Inner {
     started_at: Instant,
     name: String,
     readiness: Readiness,
+    operations: Mutex<OperationStats>,
 }
 
 /// Nanoseconds on the system's monotonic clock, the one that
@@ -121,8 +123,17 @@ impl Mesh {
         let queue = running.as_ref().map(|running| Arc::clone(&running.shared.queue));
         let publisher = Publisher::new(queue, hasher.clone());
         let readiness = Readiness::new(expects_peers);
-        let inner =
-            Inner { cluster, hasher, registry, publisher, running, started_at, name, readiness };
+        let inner = Inner {
+            cluster,
+            hasher,
+            registry,
+            publisher,
+            running,
+            started_at,
+            name,
+            readiness,
+            operations: Mutex::default(),
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -213,6 +224,12 @@ impl Mesh {
         Lease::new(self.target(namespace), name.as_ref())
     }
 
+    /// The [scope](MeshBuilder::scope) that decides to which regions changes of a key go, if there is one.
+    #[must_use]
+    pub fn scope_of(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<&Scope> {
+        self.inner.registry.scopes.of(namespace, key.as_ref())
+    }
+
     fn target<'a>(&'a self, namespace: &'a str) -> Target<'a> {
         let Inner { publisher, registry, .. } = &*self.inner;
         Target { publisher, registry, space: Named::Name(namespace) }
@@ -272,6 +289,7 @@ impl Mesh {
         let metrics = view.unwrap_or_else(|| Metrics { members_live: 1, ..Metrics::default() });
         let HorizonStatus { age, among_reachable, .. } = self.horizon();
         let (acks_waiting, acks) = self.inner.registry.token_requests().ack_log().counts();
+        let operations = *self.operations();
         Metrics {
             running: self.is_running(),
             caches: self.inner.registry.stats(),
@@ -282,10 +300,18 @@ impl Mesh {
             log_events_lost: log::lost(),
             acks,
             acks_waiting,
+            operations: operations.by_result(),
+            operations_pending: operations.pending,
+            operations_waited: operations.waited,
             horizon_lag: age,
             horizon_among_reachable: among_reachable,
             ..metrics
         }
+    }
+
+    /// What became of callers who waited for other regions.
+    pub(crate) fn operations(&self) -> MutexGuard<'_, OperationStats> {
+        self.inner.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn held_figures(&self) -> Vec<HeldFigures> {
@@ -297,6 +323,7 @@ impl Mesh {
             bytes: count(state.bytes),
             limit: count(state.limit),
             conflicts: state.conflicts,
+            ignored: state.ignored,
         };
         self.inner.registry.held().into_iter().map(figures).collect()
     }

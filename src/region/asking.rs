@@ -10,20 +10,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use weft_cache::sync::woken;
 use weft_cache::{BootTime, Horizon};
-use weft_proto::id::{InvalidName, Label, Namespace, PeerId};
+use weft_proto::id::{InvalidName, Label, PeerId};
 use weft_proto::limits::LABEL_BYTES_MAX;
 
 use super::freshness::{Claims, Freshness};
 use super::known::{Known, LiveGateway, NAMESPACE};
-use crate::coherence::{Ask, Behind, CacheBuilder, ConsistencyToken, HeldError, Request};
+use super::progress::Inquiry;
+use crate::coherence::{Behind, CacheBuilder, ConsistencyToken, HeldError, ask};
 use crate::mesh::Mesh;
 
 /// How often gateways are asked.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+pub(super) const ASK_EVERY: Duration = Duration::from_millis(250);
 /// For how long a gateway may wait before the next one is asked: it may have stopped importing.
 const TRY_MAX: Duration = Duration::from_secs(10);
 
@@ -34,8 +33,10 @@ pub(super) enum Asks<'a> {
     Age(&'a str),
     /// Tell me when all that this token is about has come from its region. Answered with a token of this one.
     Arrival { token: &'a str, patience: Duration },
-    /// Tell me when this region has all that a token of ours is about.
-    Passage { region: &'a str, token: &'a str, patience: Duration },
+    /// Send this after all that a token of ours is about. Answered with a [`Progress`](super::Progress).
+    Progress { token: &'a str, inquiry: Inquiry },
+    /// Take nothing for granted that came from this region.
+    Resync(&'a str),
 }
 
 /// What any bytes may do as such a question: nothing, or they come back as they were read.
@@ -59,7 +60,7 @@ pub(crate) fn any_asks(bytes: &[u8]) {
 /// ```
 #[derive(Clone)]
 pub struct Regions {
-    mesh: Mesh,
+    pub(super) mesh: Mesh,
     known: Known,
     runtime: Handle,
 }
@@ -146,33 +147,7 @@ impl Regions {
         self.insist::<String>(region, &asks, patience).await?.parse().map_err(|_| Behind)
     }
 
-    /// Waits until another region has everything that was published through this mesh before, in the namespaces that cross: its gateway has
-    /// published it there, and each peer applies it as any record of its own region.
-    ///
-    /// # Errors
-    /// [`Behind`] when that takes longer than `patience`, or that region imports nothing from here. Nothing is undone: it will arrive.
-    pub async fn arrived_in(&self, region: &str, patience: Duration) -> Result<(), Behind> {
-        let token = self.mesh.token().await.map_err(|_| Behind)?;
-        self.token_arrived_in(&token, region, patience).await
-    }
-
-    /// As [`arrived_in`](Self::arrived_in), for what a token of this region is about. Any peer of the region can ask, also later, and
-    /// whichever gateway is there then: so a token serves as the id of an operation.
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn token_arrived_in(
-        &self,
-        token: &ConsistencyToken,
-        region: &str,
-        patience: Duration,
-    ) -> Result<(), Behind> {
-        let token = token.to_string();
-        let asks = Asks::Passage { region, token: &token, patience: patience.min(TRY_MAX) };
-        self.insist::<bool>(region, &asks, patience).await.map(drop)
-    }
-
-    /// The other regions that this one has links with, or a way to through these.
+    /// The other regions that this one has links with, or has had a way to within the last day.
     #[must_use]
     pub fn names(&self) -> BTreeSet<String> {
         let gateways = self.known.gateways(&self.mesh, "").into_iter();
@@ -214,6 +189,24 @@ impl Regions {
         self.known.pause(region, pauses).await
     }
 
+    /// Takes nothing for granted that came from a region: all that is carried is dropped in this one, and values that the meshes hold are
+    /// compared, in the background. For who doubts; what is known to be missing is made up for without it.
+    ///
+    /// # Errors
+    /// [`Behind`] when no gateway imports from there within `patience`.
+    pub async fn resync(&self, region: &str, patience: Duration) -> Result<(), Behind> {
+        self.insist::<bool>(region, &Asks::Resync(region), patience).await.map(drop)
+    }
+
+    /// The name of this region.
+    pub(super) fn own(&self) -> &str {
+        self.mesh.parts().0.token_requests().region().unwrap_or_default()
+    }
+
+    pub(super) fn gateways(&self) -> impl Iterator<Item = PeerId> + use<> {
+        self.known.gateways(&self.mesh, "").into_iter().map(|gateway| gateway.peer)
+    }
+
     /// Asks until a gateway has answered: another one may be about to take over.
     async fn insist<A: for<'a> Deserialize<'a>>(
         &self,
@@ -233,16 +226,13 @@ impl Regions {
     }
 
     /// What a gateway has to say, if anything.
-    async fn ask_one<A: for<'a> Deserialize<'a>>(&self, to: PeerId, asks: &Asks<'_>) -> Option<A> {
-        let (registry, _) = self.mesh.parts();
-        let (answer, answered) = oneshot::channel();
-        let namespace = Namespace::new(NAMESPACE).expect("invariant: a valid name");
+    pub(super) async fn ask_one<A: for<'a> Deserialize<'a>>(
+        &self,
+        to: PeerId,
+        asks: &Asks<'_>,
+    ) -> Option<A> {
         let question = postcard::to_allocvec(asks).ok()?;
-        let ask = Ask { to, namespace, question, answer };
-        if !registry.token_requests().ask(Request::Ask(ask)) {
-            return None;
-        }
-        postcard::from_bytes(&woken(answered).await.unwrap_or_default()).ok().flatten()
+        postcard::from_bytes(&ask(self.mesh.parts().0, to, NAMESPACE, question).await?).ok()?
     }
 
     /// The first answer of a gateway.

@@ -20,10 +20,13 @@ use super::frame::{Frames, codec};
 use crate::mesh::Key;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
-const MAGIC: &[u8] = b"weft link 1\n";
+const MAGIC: &[u8] = b"weft link 2\n";
 /// Plain bytes of one sealed message, and what sealing adds.
 const MESSAGE_BYTES: usize = 32 * 1024;
 const SEAL_BYTES: usize = 16;
+/// What waits in the kernel for a slow link. Nothing can go ahead of it.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// After so long without a word the other side counts as gone.
 const SILENCE: Duration = Duration::from_secs(2);
 
@@ -54,6 +57,8 @@ pub(super) struct Receiver {
 fn set_up(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(stream).set_tcp_congestion(b"bbr"); // else as the host has it
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX); // the same
     stream.set_nodelay(true)
 }
 

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_proto::id::{Boot, Label, Origin, PeerId};
+use weft_proto::wire::note::Priority;
+use weft_proto::wire::record::split_message;
 
-use super::Carried;
 use super::frame::{Frame, Frames, Records};
 use super::values::{Told, Values};
+use super::{Carried, only_drops};
 use crate::watch::{AppliedBatch, AppliedRun, Part, RecordKind, Watch};
 
 /// Frames are sent when so much waits, or nothing more is there.
@@ -57,6 +59,7 @@ impl Gathered {
                 && like.namespace == run.namespace
                 && like.reason == run.reason
                 && like.region == run.region
+                && like.priority == run.priority
                 && like.via == run.via
                 && like.regions == run.regions
                 && (like.soft, like.is_group, run.is_group) == (run.soft, false, false)
@@ -89,6 +92,7 @@ impl Gathered {
             kind,
             soft,
             is_group,
+            goes_ahead: like.priority == Priority::High,
             reason,
             region: region.as_deref(),
             via: via.as_ref().map_or_else(Vec::new, names),
@@ -276,7 +280,9 @@ impl Exporter {
             },
         };
         #[cfg(feature = "planted")]
-        if self.planted.missing_ignored {
+        if self.planted.missing_ignored
+            || self.planted.youth_untold && matches!(part, Part::Flushed(_))
+        {
             return Ok(());
         }
         run.end(out)?;
@@ -304,16 +310,45 @@ impl Exporter {
         Ok(false)
     }
 
-    /// Whether records of a run are for the other region. None goes where it has been.
+    /// Whether records of a run go to the other region. None goes where it has been.
     fn crosses(&self, carried: &Carried, run: &AppliedRun) -> bool {
-        let is_meant = run.regions.as_ref().is_none_or(|regions| regions.contains(&self.to));
+        let has_been = |region: &Label| {
+            *region == carried.here
+                || run.region.as_deref() == Some(region.as_str())
+                || run.via.as_ref().is_some_and(|via| via.contains(region))
+        };
+        // Any neighbour may be on the way to a region that it names, now or after a cut.
+        let goes_on = run.regions.as_ref().is_none_or(|regions| !regions.iter().all(has_been));
         #[cfg(feature = "planted")]
-        let is_meant = is_meant || self.planted.scopes_ignored;
-        let is_new = run.region.as_ref().is_none_or(|from| {
-            let passed = run.via.as_ref().is_some_and(|via| via.contains(&self.to));
-            self.others.contains(&**from) && **from != *self.to.as_str() && !passed
-        });
-        is_meant && is_new && !run.is_for_some && carried.has(&run.namespace)
+        let goes_on = goes_on && (self.is_named(run) || !self.planted.transit_refused);
+        let is_wanted = match &run.region {
+            None => !run.is_for_some,
+            Some(from) => self.others.contains(&**from),
+        };
+        goes_on && is_wanted && !has_been(&self.to) && carried.has(&run.namespace)
+    }
+
+    fn is_named(&self, run: &AppliedRun) -> bool {
+        run.regions.as_ref().is_none_or(|regions| regions.contains(&self.to))
+    }
+
+    /// Says the invalidations of a high priority in a batch whose turn is yet to come. They come again then: no cursor knows of this.
+    pub(crate) fn say_ahead(
+        &self,
+        carried: &Carried,
+        batch: &AppliedBatch,
+        out: &mut Frames,
+    ) -> io::Result<()> {
+        let goes_ahead = |run: &&AppliedRun| run.priority == Priority::High && only_drops(run.kind);
+        for run in batch.runs.iter().filter(goes_ahead).filter(|run| self.crosses(carried, run)) {
+            let mut ahead = Gathered::default();
+            for at in run.records.clone() {
+                let text = batch.keys.as_ref().and_then(|keys| keys[at].as_ref());
+                ahead.add(run, batch.hashes[at], text);
+            }
+            ahead.end(out)?;
+        }
+        Ok(())
     }
 
     fn gather(
@@ -331,6 +366,9 @@ impl Exporter {
                 continue;
             }
             let first = applied.records.start.max(from);
+            // A value goes to no region that isn't named: that one passes on which key it drops.
+            let unpushed = (applied.kind == RecordKind::Push && !self.is_named(applied))
+                .then(|| AppliedRun { kind: RecordKind::Key, ..applied.clone() });
             for at in first..applied.records.end {
                 let text = batch.keys.as_ref().and_then(|keys| keys[at].as_ref());
                 let told = text.filter(|_| applied.kind == RecordKind::Value).map(|text| {
@@ -347,11 +385,17 @@ impl Exporter {
                         continue;
                     }
                 };
+                let (applied, hash, text) = match (&unpushed, text) {
+                    (Some(key), Some(push)) => {
+                        (key, carried.hasher.hash(split_message(push).0).0, None)
+                    }
+                    _ => (applied, batch.hashes[at], text),
+                };
                 let is_rest = applied.is_group && at > first;
                 if !is_rest && !run.fits(applied, text) {
                     run.end(out)?;
                 }
-                run.add(applied, batch.hashes[at], text);
+                run.add(applied, hash, text);
                 records += 1;
             }
             if applied.is_group {

@@ -8,6 +8,8 @@ use tokio_util::bytes::{Bytes, BytesMut};
 use tokio_util::codec::Decoder as _;
 use tokio_util::codec::{Encoder as _, LengthDelimitedCodec};
 
+use super::progress::{Inquiry, Progress};
+
 /// The longest frame there can be: some records, the longest text of one, and what is said beside.
 pub(super) const FRAME_BYTES_MAX: usize = 2 << 20;
 
@@ -42,10 +44,10 @@ pub(super) enum Frame<'a> {
     Reach { number: u64, token: &'a str },
     /// You have, of the namespaces that I carry: a print of their names, as in all that is said of everything.
     Reached { number: u64, carries: u64 },
-    /// Tell me when your region has all that I sent before this.
-    Tell { number: u64, carries: u64 },
-    /// It has.
-    Told(u64),
+    /// Tell me how far all that I sent before this has come, in your region or one behind it.
+    Tell { number: u64, carries: u64, inquiry: Inquiry },
+    /// So far; nothing, if it does not get there this way.
+    Told { number: u64, progress: Option<Progress> },
     /// I want no more: another gateway here does.
     Enough,
 }
@@ -58,6 +60,8 @@ pub(super) struct Records<'a> {
     pub(super) kind: u8,
     pub(super) soft: bool,
     pub(super) is_group: bool,
+    /// Their priority is high.
+    pub(super) goes_ahead: bool,
     #[serde(borrow)]
     pub(super) reason: Option<&'a str>,
     /// Where they came from, if from another region, and those that they passed on the way.
@@ -112,6 +116,20 @@ pub(crate) fn fresh(
 ) -> Frames {
     Frames::one(&Frame::Fresh { said, age, region, carries: carried.print() })
         .expect("invariant: it is short")
+}
+
+/// A frame that asks who has applied all before it.
+#[cfg(feature = "planted")]
+pub(crate) fn inquiry() -> Frames {
+    let (passed, region, patience) = Default::default();
+    let inquiry = Inquiry { passed, region, stage: super::Stage::Applied, patience };
+    Frames::one(&Frame::Tell { number: 0, carries: 0, inquiry }).expect("invariant: it is short")
+}
+
+/// Whether it is such a frame.
+#[cfg(feature = "planted")]
+pub(crate) fn is_inquiry(frame: &[u8]) -> bool {
+    matches!(postcard::from_bytes(frame), Ok(Frame::Tell { .. }))
 }
 
 /// What any bytes may do as a frame: nothing, or it comes back as it was read.

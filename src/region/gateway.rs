@@ -33,6 +33,7 @@ use crate::mesh::{InvalidName, Key, Mesh};
 mod answers;
 mod comparing;
 mod connection;
+mod inquiries;
 mod links;
 mod turns;
 
@@ -198,7 +199,7 @@ impl GatewayBuilder {
         let addr = listener.as_ref().and_then(|listener| listener.local_addr().ok());
         let known = Known::open(&mesh).await?;
         let (registry, publisher) = mesh.parts();
-        let carried = Arc::new(Carried::new(carries, publisher.hasher().clone()));
+        let carried = Arc::new(Carried::new(own.clone(), carries, publisher.hasher().clone()));
         let importer = Importer {
             carriers: Arc::default(),
             moments: Arc::default(),

@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use thiserror::Error;
 use weft_cache::BootTime;
-use weft_proto::id::{KeyHash, Label, Namespace};
+use weft_proto::id::{KeyHash, Label, Namespace, PeerId};
 use weft_proto::limits::{
     GROUP_BYTES_MAX, GROUP_KEYS_MAX, KEY_BYTES_MAX, REASON_BYTES_MAX, TARGETS_MAX,
 };
-use weft_proto::wire::note::Note;
+use weft_proto::wire::note::{Note, Priority, Targets};
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-use super::Carried;
 use super::frame::Frame;
 use super::frame::Records;
 use super::freshness::{Carriers, Freshness, Moments};
 use super::known::Known;
+use super::{Carried, only_drops};
 use crate::coherence::{
     ConsistencyToken, HeldError, Outgoing, PublishError, Publisher, Registry, is_version, pass_on,
 };
@@ -33,6 +33,8 @@ const CATCHES_UP: Duration = Duration::from_secs(1);
 /// How long positions are remembered: so many, so far apart.
 const POSITIONS_MAX: usize = 600;
 const POSITIONS_APART: Duration = Duration::from_secs(1);
+/// The only target of records that pass through a region.
+const NOBODY: PeerId = PeerId(0);
 /// Why namespaces are dropped.
 const MISSING: &str = "records of another region are not to be had any more";
 
@@ -56,6 +58,8 @@ struct Taking<'a> {
     is_again: bool,
     /// The largest group that can be published.
     most: usize,
+    #[cfg(feature = "planted")]
+    planted: super::Planted,
 }
 
 impl Taking<'_> {
@@ -91,9 +95,26 @@ impl Taking<'_> {
         let reason = reason.filter(|reason| (1..=REASON_BYTES_MAX).contains(&reason.len()));
         let regions = said.regions.as_ref();
         regions.is_none_or(|regions| regions.len() <= TARGETS_MAX).then_some(())?;
+        let is_meant = regions.is_none_or(|names| names.contains(&self.carried.here.as_str()));
+        #[cfg(feature = "planted")]
+        let is_meant = is_meant || self.planted.scopes_ignored;
+        if !is_meant && (self.is_again || !only_drops(kind)) {
+            return Some(Vec::new());
+        }
+        let targets =
+            (!is_meant).then(|| Arc::new(Targets { peers: vec![NOBODY], zones: Vec::new() }));
+        let goes_ahead = said.goes_ahead && only_drops(kind) && !is_group;
+        let priority = if goes_ahead { Priority::High } else { Priority::Normal };
         let labels = |names: &Vec<&str>| names.iter().map(|name| Label::new(*name)).collect();
         let regions = note.regions.or(regions.map(labels).transpose().ok()?);
-        let note = Arc::new(Note { soft, reason: reason.map(Into::into), regions, ..note });
+        let note = Arc::new(Note {
+            soft,
+            reason: reason.map(Into::into),
+            priority,
+            targets,
+            regions,
+            ..note
+        });
         let by_hash = matches!(kind, RecordKind::Key | RecordKind::Cascade);
         if kind == RecordKind::Value {
             let is_value = |text: &&[u8]| {
@@ -282,6 +303,10 @@ impl Importer {
 
     /// This gateway goes on from what another one has imported, up to a token that is reached here.
     pub(super) fn take_over(&self, token: &ConsistencyToken) {
+        #[cfg(feature = "planted")]
+        if self.planted.own_head {
+            return;
+        }
         self.carriers.add(token.marks(), self.registry.time().now());
     }
 
@@ -297,7 +322,14 @@ impl Importer {
         is_again: bool,
     ) -> Result<usize, NotTaken> {
         let most = self.publisher.capacity() / 2;
-        let taking = Taking { carried: &self.carried, from, is_again, most };
+        let taking = Taking {
+            carried: &self.carried,
+            from,
+            is_again,
+            most,
+            #[cfg(feature = "planted")]
+            planted: self.planted,
+        };
         let records = match frame {
             Frame::Records(said) => taking.records(said),
             Frame::Clear(names) => taking.clears(names),
@@ -382,6 +414,10 @@ impl Importer {
 
     /// Its cursor, once all before that is applied here.
     pub(super) async fn go_on_from(&self, Position { cursor, token }: Position) -> Option<String> {
+        #[cfg(feature = "planted")]
+        if self.planted.note_trusted {
+            return Some(cursor);
+        }
         let now = Duration::from_nanos(self.registry.time().now().as_nanos());
         let until = u64::try_from((now + CATCHES_UP).as_nanos()).unwrap_or(u64::MAX);
         let reached = self.registry.token_requests().reach(&token, BootTime::from_nanos(until));

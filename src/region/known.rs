@@ -29,7 +29,7 @@ pub(crate) struct Known(Held<Vec<u8>>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Links {
     pub(super) connected: BTreeSet<String>,
-    /// It has no connection now.
+    /// It has no connection now, but a link, or there was a way lately.
     pub(super) cut: BTreeSet<String>,
     /// The namespaces that it carries.
     pub(super) carried: BTreeSet<String>,

@@ -14,6 +14,9 @@
 //! | `known` | what the gateways of a region tell one another |
 //! | `routes` | by which regions others are reached |
 //! | `asking` | [`Regions`]: what a peer can ask its gateways |
+//! | `operation` | [`Wait`]: until a write has come so far in other regions |
+//! | `progress` | how far that is, and who lacks it |
+//! | `key` | keys that say where they are from |
 //! | `freshness` | how old what came from another region may be |
 //! | `values` | what is said of values that a mesh holds |
 //! | `comparing` | what two regions hold, until it is the same |
@@ -28,15 +31,19 @@ mod frame;
 mod freshness;
 mod gateway;
 mod import;
+mod key;
 mod known;
 mod later;
+mod operation;
+mod progress;
 mod routes;
 mod status;
 mod values;
 
 use std::collections::BTreeSet;
 
-use weft_proto::id::KeyHasher;
+use weft_proto::id::{KeyHasher, Label};
+use weft_proto::wire::record::RecordKind;
 
 use crate::watch::Cursor;
 
@@ -48,26 +55,31 @@ pub(crate) use self::comparing::{Compared, OtherSide, lacks_values};
 pub(crate) use self::export::{Exporter, Source};
 pub(crate) use self::frame::any_frame;
 #[cfg(feature = "planted")]
-pub(crate) use self::frame::{Frames, fresh, in_frames};
+pub(crate) use self::frame::{Frames, fresh, in_frames, inquiry, is_inquiry};
 #[cfg(feature = "planted")]
 pub(crate) use self::freshness::{Claims, age_here};
 pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
 #[cfg(feature = "planted")]
 pub(crate) use self::import::{Importer, Neighbour};
+pub use self::key::{FederatedKey, InvalidFederatedKey};
 #[cfg(feature = "planted")]
 pub(crate) use self::known::Known;
+pub use self::operation::{Operation, OperationError, Wait};
+pub use self::progress::{InvalidStage, Progress, Stage};
 pub use self::status::{GatewayStatus, RegionStatus};
 
 /// The namespaces whose records cross, and how their keys are hashed.
 #[derive(Debug)]
 pub(crate) struct Carried {
+    /// The region that they leave and enter.
+    here: Label,
     names: BTreeSet<String>,
     hasher: KeyHasher,
 }
 
 impl Carried {
-    pub(crate) const fn new(names: BTreeSet<String>, hasher: KeyHasher) -> Self {
-        Self { names, hasher }
+    pub(crate) const fn new(here: Label, names: BTreeSet<String>, hasher: KeyHasher) -> Self {
+        Self { here, names, hasher }
     }
 
     fn has(&self, name: &str) -> bool {
@@ -101,6 +113,12 @@ impl Carried {
     }
 }
 
+/// Whether records of a kind only drop something: then they may come in any order, and twice.
+const fn only_drops(kind: RecordKind) -> bool {
+    use RecordKind::{Cascade, Key, Namespace, Pattern, Prefix, Tag};
+    matches!(kind, Key | Cascade | Tag | Prefix | Pattern | Namespace)
+}
+
 /// Bugs on purpose, which the simulated regions have to show.
 #[cfg(feature = "planted")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,12 +133,22 @@ pub struct Planted {
     pub hasty: bool,
     /// Who begins to get the records of a region through another one goes on where that one was.
     pub others_ignored: bool,
-    /// What is meant for some regions goes to all.
+    /// What is meant for some regions is dropped in all.
     pub scopes_ignored: bool,
+    /// It passes through no other region.
+    pub transit_refused: bool,
     /// Values that are gone from a log are not compared.
     pub lacks_ignored: bool,
     /// What another region had seen counts as seen here before this one has its values.
     pub seen_early: bool,
+    /// Peers count as having applied what is imported, whatever they have.
+    pub unasked: bool,
+    /// What a gateway says rests on its own stream, and not on those of the gateways before it.
+    pub own_head: bool,
+    /// A gateway goes on from what another one has noted before it has applied the records that lead there.
+    pub note_trusted: bool,
+    /// A gateway that is younger than a cursor does not say that it can't know what came and went before it.
+    pub youth_untold: bool,
 }
 
 #[cfg(feature = "planted")]
@@ -133,7 +161,12 @@ impl Planted {
         hasty: false,
         others_ignored: false,
         scopes_ignored: false,
+        transit_refused: false,
         lacks_ignored: false,
         seen_early: false,
+        unasked: false,
+        own_head: false,
+        note_trusted: false,
+        youth_untold: false,
     };
 }

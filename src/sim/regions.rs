@@ -7,7 +7,10 @@
 
 mod claims;
 mod links;
+mod operations;
 mod scopes;
+#[cfg(test)]
+mod tests;
 mod trouble;
 mod values;
 
@@ -22,6 +25,7 @@ use std::time::Duration;
 
 use weft_cache::BootTime;
 use weft_proto::id::Label;
+use weft_proto::wire::note::Priority;
 
 use self::links::Link;
 use self::scopes::{Astray, Scope};
@@ -42,13 +46,15 @@ use crate::watch::{FlushCause, Flushes, Order, Part, Unpacker, WatchBatch, Watch
 pub use crate::region::Planted;
 
 /// Mechanisms that can be switched off, by name.
-pub const PLANTS: [(&str, Planted); 8] = [
+pub const PLANTS: [(&str, Planted); 10] = [
     ("position-early", Planted { position_early: true, ..Planted::NONE }),
     ("missing-ignored", Planted { missing_ignored: true, ..Planted::NONE }),
     ("fresh-early", Planted { fresh_early: true, ..Planted::NONE }),
     ("hasty", Planted { hasty: true, ..Planted::NONE }),
     ("others-ignored", Planted { others_ignored: true, ..Planted::NONE }),
     ("scopes-ignored", Planted { scopes_ignored: true, ..Planted::NONE }),
+    ("transit-refused", Planted { transit_refused: true, ..Planted::NONE }),
+    ("unasked", Planted { unasked: true, ..Planted::NONE }),
     ("lacks-ignored", Planted { lacks_ignored: true, ..Planted::NONE }),
     ("seen-early", Planted { seen_early: true, ..Planted::NONE }),
 ];
@@ -66,6 +72,7 @@ const NAMESPACE: &str = "items";
 /// minutes.
 const LOAD: Duration = Duration::from_secs(12);
 const HEAL: Duration = Duration::from_secs(160);
+const JUDGE_EVERY: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(2);
 const CALM_TICK: Duration = Duration::from_millis(100);
 /// In each tick, for each region: chances of a write, and of a read.
@@ -73,6 +80,8 @@ const WRITES: f64 = 0.02;
 const READS: f64 = 0.2;
 /// Share of writes that change two keys as one.
 const GROUPS: f64 = 0.2;
+/// And of the others, with a high priority.
+const AHEAD: f64 = 0.2;
 /// That a log is not read for a while, and for how long.
 const LATE: f64 = 0.002;
 const SPELLS: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_secs(3);
@@ -134,6 +143,7 @@ struct Life {
 struct Write {
     at: Duration,
     region: usize,
+    by: PeerAt,
     key: usize,
     version: u32,
 }
@@ -213,7 +223,8 @@ impl Region {
         let process = &self.sim.processes[at.0];
         let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
         let names = [NAMESPACE, values::NAMESPACE].map(ToOwned::to_owned);
-        let carried = Arc::new(Carried::new(names.into(), publisher.hasher().clone()));
+        let carried =
+            Arc::new(Carried::new(self.name.clone(), names.into(), publisher.hasher().clone()));
         let known = Known::of(self.sim.held(at, "weft.regions", HELD_BYTES));
         self.importers.push(Importer {
             registry,
@@ -314,7 +325,10 @@ impl World {
             // Truncation: a handful.
             Region::new(name, (gateways as usize, peers as usize), life, &mut draw)
         };
-        let mut regions: Vec<Region> = NAMES[..count].iter().map(region).collect();
+        Self::of(NAMES[..count].iter().map(region).collect(), life, draw)
+    }
+
+    fn of(mut regions: Vec<Region>, life: Life, mut draw: Draw) -> Self {
         let scopes = scopes::draw(&mut regions, &mut draw);
         Self {
             now: regions.iter().map(|region| region.sim.now()).max().unwrap_or_default(),
@@ -331,7 +345,7 @@ impl World {
             changes: Vec::new(),
             clock: Arc::default(),
             draw,
-            planted,
+            planted: life.planted,
         }
     }
 
@@ -355,6 +369,8 @@ impl World {
                 && let Some(writer) = region.any_writer(&mut self.draw)
             {
                 let other = (key + 1) % KEYS;
+                let priority =
+                    if self.draw.chance(AHEAD) { Priority::High } else { Priority::Normal };
                 let cache = &region.caches[writer.0];
                 if self.draw.chance(GROUPS) {
                     if let Ok(group) = cache.begin_write_all([text, &ITEMS[other]]).try_now() {
@@ -363,13 +379,19 @@ impl World {
                         drop(group); // which invalidates both
                         for key in [key, other] {
                             let (at, version) = (self.now, self.truth[key]);
-                            self.writes.push(Write { at, region: number, key, version });
+                            self.writes.push(Write {
+                                at,
+                                region: number,
+                                by: writer,
+                                key,
+                                version,
+                            });
                         }
                     }
-                } else if cache.invalidate(text).try_now().is_ok() {
+                } else if cache.invalidate(text).priority(priority).try_now().is_ok() {
                     self.truth[key] += 1;
                     let (at, version) = (self.now, self.truth[key]);
-                    self.writes.push(Write { at, region: number, key, version });
+                    self.writes.push(Write { at, region: number, by: writer, key, version });
                 }
                 region.sim.wake(writer);
             }
@@ -402,15 +424,15 @@ impl World {
         if self.is_calm { 1.0 } else { busy }
     }
 
-    /// Every value that any cache has and the source does not.
-    fn judge(mut self) -> Vec<String> {
-        let mut findings = take(&mut self.findings);
+    /// Every value that any cache has and the source does not, and every peer that knows nothing of another region since a moment.
+    fn judge(&self, known_since: Duration) -> Vec<String> {
+        let mut findings = self.findings.clone();
         findings.extend(self.judge_values());
         findings.extend(self.judge_scopes());
         for region in &self.regions {
             for at in &region.names {
                 for (other, (_, known)) in self.regions.iter().zip(region.known[at.0]) {
-                    if other.name != region.name && known + BEHIND_MAX < self.now {
+                    if other.name != region.name && known < known_since {
                         let (name, other) = (&region.name, &other.name);
                         findings.push(format!(
                             "{name} {at:?} knows nothing of {other} since {known:?}"
@@ -438,13 +460,22 @@ impl World {
     }
 }
 
-/// Plays some regions, and returns what was wrong in the end.
-#[must_use]
-pub fn play(seed: u64, planted: Planted) -> Vec<String> {
-    caught(|| run(seed, planted)).unwrap_or_else(|finding| vec![finding])
+/// For how long a run goes on when all is mended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// Until all that is lost must be given up, and the dead are forgotten.
+    Full,
+    /// Until all is well for the first time. What goes wrong after that is not seen, but many more runs fit into an hour.
+    Brief,
 }
 
-fn run(seed: u64, planted: Planted) -> Vec<String> {
+/// Plays some regions, and returns what was wrong in the end.
+#[must_use]
+pub fn play(seed: u64, planted: Planted, ending: Ending) -> Vec<String> {
+    caught(|| run(seed, planted, ending)).unwrap_or_else(|finding| vec![finding])
+}
+
+fn run(seed: u64, planted: Planted, ending: Ending) -> Vec<String> {
     let mut world = World::new(seed, planted);
     let end = world.now + LOAD;
     while world.now < end {
@@ -457,8 +488,14 @@ fn run(seed: u64, planted: Planted) -> Vec<String> {
         world.ask();
     }
     world.mend();
-    let end = world.now + HEAL;
-    while world.now < end {
+    let (mended, mut judged) = (world.now, world.now);
+    while world.now < mended + HEAL {
+        if ending == Ending::Brief && world.now >= judged + JUDGE_EVERY {
+            judged = world.now;
+            if world.judge(mended).is_empty() {
+                return Vec::new();
+            }
+        }
         world.tick(CALM_TICK);
         world.end_writes();
         world.carry();
@@ -469,56 +506,5 @@ fn run(seed: u64, planted: Planted) -> Vec<String> {
             }
         }
     }
-    world.judge()
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-
-    use super::*;
-    use crate::sim::tests::holding::finish;
-
-    /// A gateway publishes a record, says that another region is fresh, and dies. Whether another peer takes its word.
-    fn is_believed(is_record_lost: bool) -> bool {
-        let life = Life { log_age: None, is_strict: false, planted: Planted::NONE };
-        let mut region = Region::new("eu", (1, 3), life, &mut Draw::new(1));
-        let (gateway, peer) = (region.names[0], region.names[1]);
-        region.sim.mend();
-        region.sim.run_for(Duration::from_secs(3));
-        region.sim.split(&[0], &[1, 2], is_record_lost);
-        region.caches[gateway.0].invalidate("item-1").try_now().expect("there is room");
-        let importer = &region.importers[gateway.0];
-        let us = Neighbour { region: Label::new("us").expect("a name"), others: [].into() };
-        let frame = in_frames(fresh(&importer.carried, (0, 0), None)).next().expect("one frame");
-        finish(&mut region.sim, gateway, importer.take_bytes(&us, &frame)).expect("it is taken");
-        let told = importer.freshness("us").expect("it knows");
-        region.sim.crash(gateway);
-        finish(&mut region.sim, peer, told.reach(&region.importers[peer.0].registry)).is_some()
-    }
-
-    #[test]
-    fn no_region_counts_as_fresh_by_records_that_died_with_a_gateway() {
-        assert!(is_believed(false));
-        assert!(!is_believed(true));
-    }
-
-    #[test]
-    fn no_region_counts_as_fresh_before_what_came_from_it_is_numbered() {
-        let life = Life { log_age: None, is_strict: false, planted: Planted::NONE };
-        let mut region = Region::new("eu", (1, 3), life, &mut Draw::new(1));
-        let at = region.names[0];
-        // It waits in the queue, as records of other regions do.
-        region.caches[at.0].invalidate("item-1").try_now().expect("there is room");
-        let us = Neighbour { region: Label::new("us").expect("a name"), others: [].into() };
-        let frame = in_frames(fresh(&region.importers[at.0].carried, (0, 0), None))
-            .next()
-            .expect("one frame");
-        let importer = region.importers[at.0].clone();
-        let mut taken = Box::pin(importer.take_bytes(&us, &frame));
-        assert!(taken.as_mut().now_or_never().is_none(), "the record has no number yet");
-        region.sim.wake(at);
-        region.sim.run_for(Duration::from_millis(100));
-        assert!(matches!(taken.now_or_never(), Some(Ok(0))));
-    }
+    world.judge(world.now.saturating_sub(BEHIND_MAX))
 }

@@ -182,6 +182,12 @@ metrics! {
     acks: Labelled, Counter "weft_acks_total" by "result";
     /// Callers who wait for acknowledgements now.
     acks_waiting: u64, Gauge "weft_acks_waiting";
+    /// Callers who waited for other regions, by how that ended.
+    operations: Labelled, Counter "weft_operations_total" by "result";
+    /// Callers who wait for other regions now.
+    operations_pending: u64, Gauge "weft_operations_pending";
+    /// How long those waited whose writes came far enough.
+    operations_waited: Duration, Counter "weft_operations_waited_seconds_total";
     /// Watchers of what is applied here.
     watchers: u64, Gauge "weft_watchers";
     /// Pages of the log read for watchers that were slow, came back, or lacked something.
@@ -207,6 +213,8 @@ pub struct HeldFigures {
     pub limit: u64,
     /// See [`HeldState::conflicts`](crate::HeldState::conflicts).
     pub conflicts: u64,
+    /// See [`HeldState::ignored`](crate::HeldState::ignored).
+    pub ignored: u64,
 }
 
 impl Metrics {
@@ -238,6 +246,12 @@ impl Metrics {
                 "weft_held_conflicts_total",
                 "Writes of others that one of this peer won against, where neither had seen the other.",
                 |held| held.conflicts,
+            ),
+            family(
+                MetricKind::Counter,
+                "weft_held_ignored_total",
+                "Writes that came after a newer one of their key, and changed nothing.",
+                |held| held.ignored,
             ),
         ]
     }

@@ -4,10 +4,12 @@
 
 mod horizon;
 mod metrics;
+mod operations;
 mod status;
 
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
 pub use self::metrics::{Family, HeldFigures, MetricKind, Metrics, Sample, Traffic};
+pub use self::operations::{HealthRules, OperationStats};
 pub(crate) use self::status::View;
 pub use self::status::{
     Flushes, Member, MemberState, MulticastStatus, SocketStatus, Status, StreamState, StreamStatus,

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use weft_proto::id::Label;
+use weft_proto::wire::note::Priority;
 pub use weft_proto::wire::record::RecordKind;
 
 use super::cursor::StreamId;
@@ -25,8 +26,9 @@ pub struct AppliedRun {
     /// Who drops them drops them as one.
     #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
     pub(crate) is_group: bool,
+    /// Whether they went ahead of others.
+    pub priority: Priority,
     /// They are for some peers, and not for all.
-    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
     pub(crate) is_for_some: bool,
     /// Those that they passed on the way from there.
     #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
@@ -36,6 +38,14 @@ pub struct AppliedRun {
     pub(crate) regions: Option<Arc<[Label]>>,
     /// Which entries of the batch they are.
     pub records: Range<usize>,
+}
+
+impl AppliedRun {
+    /// Whether they only pass through this region, on their way to others: nothing is dropped here.
+    #[must_use]
+    pub const fn is_in_transit(&self) -> bool {
+        self.is_for_some && self.region.is_some()
+    }
 }
 
 /// Records that were applied together.
@@ -63,6 +73,8 @@ pub struct AppliedBatch {
     /// One entry per record, where any record in the batch has one: the tag, the prefix, the pattern, the
     /// lease or the message, and the key where the namespace carries keys.
     pub keys: Option<Vec<Option<Vec<u8>>>>,
+    /// The region of this peer.
+    pub(super) here: Label,
     pub(super) stream: StreamId,
     /// Everything up to here was applied of the stream when this was told, as far as that is said. Who was
     /// told of less asks for it.
@@ -149,6 +161,8 @@ pub struct Applied {
     pub soft: bool,
     /// Why, if the publisher said so.
     pub reason: Option<String>,
+    /// The region that it was written in, if another one.
+    pub region: Option<String>,
     /// The key's hash; for other kinds that of the text.
     pub hash: u64,
     /// The tag, the prefix or the pattern; the key of a message; a lease behind its lifetime in milliseconds,

@@ -9,12 +9,14 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::cursor::Cursor;
 use super::event::{Applied, AppliedBatch, RecordKind};
+use super::topic::{InvalidTopic, Topic};
 
 /// Which records a watcher wants, and from where on. Flushes and lag are always told.
 #[derive(Clone, Debug, Default)]
 pub struct WatchFilter {
     namespace: Option<String>,
     keys: Keys,
+    topic: Option<Topic>,
     after: Option<Cursor>,
 }
 
@@ -63,6 +65,15 @@ impl WatchFilter {
         Ok(Self { keys: Keys::Pattern(Pattern::new(pattern.as_ref())?), ..self })
     }
 
+    /// Only records whose topic matches. A topic is `invalidation`, `replication` (values) or `message`, the region of the write, and the
+    /// namespace, with dots between them. `*` stands for one word, and `#` at the end for the rest: `invalidation.*.users`, `*.eu.#`.
+    ///
+    /// # Errors
+    /// [`InvalidTopic`].
+    pub fn topic(self, pattern: &str) -> Result<Self, InvalidTopic> {
+        Ok(Self { topic: Some(Topic::new(pattern)?), ..self })
+    }
+
     /// What another watcher was not told, from its cursor on; instead of what is applied from now on.
     #[must_use]
     pub fn after(self, cursor: Cursor) -> Self {
@@ -86,6 +97,7 @@ impl Keys {
 pub(super) struct Wanted {
     namespace: Option<String>,
     keys: Keys,
+    topic: Option<Topic>,
     /// Of the one key.
     hash: u64,
 }
@@ -93,9 +105,9 @@ pub(super) struct Wanted {
 impl Wanted {
     /// What is wanted, and from where on.
     pub(super) fn new(filter: WatchFilter, hasher: &KeyHasher) -> (Self, Option<Cursor>) {
-        let WatchFilter { namespace, keys, after } = filter;
+        let WatchFilter { namespace, keys, topic, after } = filter;
         let hash = if let Keys::One(key) = &keys { hasher.hash(key).0 } else { 0 };
-        (Self { namespace, keys, hash }, after)
+        (Self { namespace, keys, topic, hash }, after)
     }
 
     /// Whether a record may be about what is wanted.
@@ -126,7 +138,12 @@ impl Wanted {
     pub(super) fn find(&self, batch: &AppliedBatch, from: usize) -> Option<Applied> {
         let begin = batch.runs.partition_point(|run| run.records.end <= from);
         for run in &batch.runs[begin..] {
-            if self.namespace.as_deref().is_some_and(|wanted| *wanted != *run.namespace) {
+            let region = run.region.as_deref().unwrap_or(batch.here.as_str());
+            let is_other = |topic: &Topic| !topic.matches(run.kind, region, &run.namespace);
+            if run.is_in_transit()
+                || self.topic.as_ref().is_some_and(is_other)
+                || self.namespace.as_deref().is_some_and(|wanted| *wanted != *run.namespace)
+            {
                 continue;
             }
             for at in run.records.start.max(from)..run.records.end {
@@ -158,6 +175,7 @@ impl Wanted {
                     kind: run.kind,
                     soft: run.soft,
                     reason: run.reason.as_deref().map(str::to_owned),
+                    region: run.region.as_deref().map(str::to_owned),
                     hash: batch.hashes[at],
                     key: key.map(<[u8]>::to_vec),
                     message: message.map(<[u8]>::to_vec),

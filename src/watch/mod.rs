@@ -13,6 +13,7 @@ mod flushes;
 mod notifier;
 mod order;
 mod page;
+mod topic;
 mod unpack;
 
 use std::collections::VecDeque;
@@ -38,6 +39,7 @@ pub(crate) use self::order::Order;
 #[cfg(feature = "regions")]
 pub(crate) use self::order::Part;
 pub(crate) use self::page::{Page, Question, read};
+pub use self::topic::InvalidTopic;
 pub(crate) use self::unpack::Unpacker;
 
 /// A question of a watcher, and where it waits for the answer.
@@ -168,6 +170,12 @@ impl BatchWatch {
         Self { batches: channel.and_then(Batches::subscribe) }
     }
 
+    /// The next batch, if there is one by now. Nobody is woken for later ones.
+    #[cfg(feature = "regions")]
+    pub(crate) fn try_next(&mut self) -> Option<WatchBatch> {
+        self.batches.as_mut()?.try_next()?
+    }
+
     /// The next batch. `None` after the mesh was left. Safe to cancel.
     pub async fn next(&mut self) -> Option<WatchBatch> {
         let told = self.batches.as_mut()?.next().await;
@@ -254,6 +262,12 @@ impl Watch {
     #[cfg(feature = "regions")]
     pub(crate) const fn caught_up(&self) -> usize {
         self.order.caught_up()
+    }
+
+    /// Whether the log had more than it was told last.
+    #[cfg(feature = "regions")]
+    pub(crate) const fn is_reading_on(&self) -> bool {
+        self.order.is_behind()
     }
 
     /// Waits until there may be one. Returns false when the mesh was left.

@@ -46,7 +46,7 @@ impl Unpacker {
                 keys.resize(begin, None);
                 keys.extend(texts.into_iter().map(Some));
             }
-            let Note { soft, reason, group, targets, region, via, regions, .. } =
+            let Note { soft, reason, priority, group, targets, region, via, regions, .. } =
                 note.unwrap_or_default();
             let (namespace, records) = (namespace.into(), begin..hashes.len());
             let region = region.map(|region| region.as_str().into());
@@ -57,6 +57,7 @@ impl Unpacker {
                 soft,
                 reason,
                 region,
+                priority,
                 via,
                 is_group,
                 is_for_some,
@@ -80,6 +81,7 @@ impl Unpacker {
             runs,
             hashes,
             keys: keyed.then_some(keys),
+            here: node.config().region.clone(),
             stream: StreamId::of(origin),
             held: if is_last { node.held_of(origin).0 } else { 0 },
         }

@@ -211,6 +211,9 @@ fn builder(config: &AgentConfig, keys: Vec<Key>) -> MeshBuilder {
     if config.separate_regions.value {
         builder = builder.separate_regions();
     }
+    for scope in config.scopes() {
+        builder = builder.scope(scope);
+    }
     for key in keys {
         builder = builder.key(key);
     }

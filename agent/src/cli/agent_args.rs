@@ -68,12 +68,15 @@ pub(super) struct SettingArgs {
     /// Address where gateways of other regions connect, TCP [default: none]
     #[arg(long, value_name = "IP:PORT", help_heading = "Regions")]
     gateway: Option<String>,
-    /// Region to carry records to and from: REGION, or REGION=HOST:PORT to connect there; repeatable
+    /// Region to link with, and HOST:PORT to dial; repeatable
     #[arg(long, value_name = "REGION[=ADDR]", help_heading = "Regions")]
     link: Vec<String>,
     /// Namespace that crosses, the same at all gateways; repeatable
     #[arg(long, value_name = "NAMESPACE", help_heading = "Regions")]
     carry: Vec<String>,
+    /// Where keys go, as 'users vip/* = us ap'; repeatable
+    #[arg(long, value_name = "RULE", help_heading = "Regions")]
+    scope: Vec<String>,
     /// How much later databases here may have a change of another region [default: 0s]
     #[arg(long, value_name = "DURATION", help_heading = "Regions")]
     source_lag: Option<String>,
@@ -188,6 +191,7 @@ impl SettingArgs {
         layer.flag_text(Setting::Gateway, self.gateway.as_ref());
         layer.flag_list(Setting::Link, &self.link);
         layer.flag_list(Setting::Carry, &self.carry);
+        layer.flag_list(Setting::Scope, &self.scope);
         layer.flag_text(Setting::SourceLag, self.source_lag.as_ref());
         layer.flag_text(Setting::LinkKeyFile, self.link_key_file.as_ref());
         layer.flag_text(Setting::Bind, self.bind.as_ref());

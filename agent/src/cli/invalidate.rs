@@ -1,20 +1,20 @@
 //! `weft invalidate`: drops keys everywhere, one by one or many at once.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::BufRead as _;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use serde::Serialize;
+use weft::Stage;
 
-use super::client::{Client, ClientArgs, TimeoutArgs};
+use super::client::{Client, ClientArgs};
 use super::exit::{self, EXIT_CODES_HELP, Failure, NO, USAGE};
+use super::op::{self, WaitArgs};
 use super::output::{self, Format};
-use super::regions::ask_region;
 use crate::http::types::{
-    AcksAnswer, InvalidateAnswer, InvalidateRequest, MissingLine, PriorityName, RegionsDocument,
-    SCHEMA, WaitRegionAnswer,
+    AcksAnswer, InvalidateAnswer, InvalidateRequest, MissingLine, OperationAnswer,
+    OperationRequest, PriorityName, SCHEMA, WaitRequest,
 };
 use crate::http::{ACK_TIMEOUT_MAX, INVALIDATE_BODY_BYTES_MAX, INVALIDATE_KEYS_MAX, to_hex};
 
@@ -43,7 +43,7 @@ const JSON_BYTES_AROUND: usize = 1024;
   weft invalidate --namespace pages --all --soft
   weft invalidate --namespace prices 42 --cascade --priority high --only-zone eu-1
   weft invalidate --namespace prices 42 --acked 2 --zones 2 --timeout 1s
-  weft invalidate --namespace prices 42 --arrived-in us --arrived-in ap --timeout 30s
+  weft invalidate --namespace prices 42 --regions us,ap --wait applied
   psql -Atc 'select id from changed' | weft invalidate --namespace users --stdin
 
 {EXIT_CODES_HELP}"
@@ -80,11 +80,11 @@ pub(super) struct InvalidateArgs {
     /// Only on the peers in this zone, and others that are named
     #[arg(long, value_name = "ZONE")]
     only_zone: Vec<String>,
-    /// Only here and in this region, and in others that are named
-    #[arg(long, value_name = "REGION", conflicts_with = "only_here")]
-    only_region: Vec<String>,
+    /// Only here and in these regions, with commas between them
+    #[arg(long, value_name = "REGIONS", value_delimiter = ',', conflicts_with = "only_here")]
+    regions: Vec<String>,
     /// Only in the agent's own region
-    #[arg(long, conflicts_with = "arrived_in")]
+    #[arg(long, conflicts_with = "wait")]
     only_here: bool,
     /// Say why, to whoever watches
     #[arg(long, value_name = "TEXT")]
@@ -101,43 +101,19 @@ pub(super) struct InvalidateArgs {
     /// These others are in so many zones
     #[arg(long, value_name = "ZONES", requires = "acked")]
     zones: Option<usize>,
-    /// Wait until this region has it, and others that are named
-    #[arg(long, value_name = "REGION")]
-    arrived_in: Vec<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     client: ClientArgs,
-    #[command(flatten)]
-    timeout: TimeoutArgs,
-}
-
-/// Refuses to wait for what never gets to another region.
-fn check_crosses(args: &InvalidateArgs) -> Result<(), Failure> {
-    if args.arrived_in.is_empty() {
-        return Ok(());
-    }
-    let client = Client::new(&args.client, args.timeout.timeout)?;
-    let RegionsDocument { carried, regions, .. } = client.get("/v1/regions")?.read()?;
-    let is_there = |name: &&String| regions.iter().any(|row| row.region == **name);
-    if let Some(region) = args.arrived_in.iter().find(|name| !is_there(name)) {
-        let message = format!("no gateway here has a link with region {region:?}");
-        return Err(Failure::new(USAGE, message));
-    }
-    if carried.contains(&args.namespace) {
-        return Ok(());
-    }
-    let carried = carried.into_iter().collect::<Vec<_>>().join(", ");
-    let message = format!("{:?} does not cross between regions, only {carried}", args.namespace);
-    Err(Failure::new(USAGE, message))
 }
 
 pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
-    if args.acked.is_some() && args.timeout.timeout > ACKED_TIMEOUT_MAX {
+    if args.acked.is_some() && args.wait.timeout() > ACKED_TIMEOUT_MAX {
         let most = ACKED_TIMEOUT_MAX.as_secs();
         return Err(Failure::new(USAGE, format!("with --acked the --timeout is at most {most}s")));
     }
-    check_crosses(args)?;
     let mut sender = Sender {
-        client: Client::new(&args.client, args.timeout.timeout)?,
+        client: Client::new(&args.client, args.wait.timeout())?,
         request: InvalidateRequest {
             namespace: args.namespace.clone(),
             tags: args.tag.clone(),
@@ -149,16 +125,20 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
             priority: args.priority,
             only_peers: args.only_peer.clone(),
             only_zones: args.only_zone.clone(),
-            only_regions: (args.only_here || !args.only_region.is_empty())
-                .then(|| args.only_region.clone()),
+            only_regions: (args.only_here || !args.regions.is_empty())
+                .then(|| args.regions.clone()),
+            // It is waited for once, when all is published.
+            wait: args.wait.request().map(|wait| WaitRequest { stage: Stage::Sent, ..wait }),
             acked: args.acked,
             zones: args.zones,
-            timeout_ms: args.acked.map(|_| patience(args.timeout.timeout)),
+            timeout_ms: args.acked.map(|_| patience(args.wait.timeout())),
             ..Default::default()
         },
         bytes: 0,
         published: 0,
         acks: None,
+        id: None,
+        awaited: BTreeSet::new(),
     };
     if args.all || !(args.tag.is_empty() && args.prefix.is_empty() && args.pattern.is_empty()) {
         sender.request.all = args.all;
@@ -180,37 +160,39 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         }
     }
     sender.flush()?;
-    let Sender { client, published, acks, .. } = sender;
-    let until = Instant::now() + args.timeout.timeout;
-    let arrived = args.arrived_in.iter().map(|region| {
-        let has = has_arrived(&client, region, until)?;
-        Ok((region.clone(), has))
-    });
-    let arrived = arrived.collect::<Result<BTreeMap<String, bool>, Failure>>()?;
-    let has_enough =
-        acks.as_ref().is_none_or(|acks| acks.enough) && arrived.values().all(|&has| has);
+    let Sender { published, acks, id, awaited, .. } = sender;
+    let mut operation = None::<OperationAnswer>;
+    if let Some(wait) = args.wait.request().filter(|_| id.is_some()) {
+        let wait = Some(WaitRequest { regions: awaited.into_iter().collect(), ..wait });
+        let client = args.wait.client(&args.client)?;
+        let answer = client.post("/v1/operations", &OperationRequest { id, wait });
+        operation = Some(answer.map_err(|failure| after(published, failure))?.read()?);
+    }
+    let has_enough = acks.as_ref().is_none_or(|acks| acks.enough)
+        && !operation.as_ref().is_some_and(OperationAnswer::is_late);
     let shown = match args.client.output {
         Format::Table => {
             let acks = acks.as_ref().map_or(String::new(), who);
-            format!("{published} published{acks}{}\n", where_(&arrived))
+            format!(
+                "{published} published{acks}\n{}",
+                operation.as_ref().map_or(String::new(), op::table)
+            )
         }
         Format::Json => {
-            let answer = InvalidateAnswer { schema: SCHEMA, published, acks };
-            let json = serde_json::to_string(&Shown { answer, arrived })
-                .expect("invariant: our own types serialise");
+            let answer = InvalidateAnswer { schema: SCHEMA, published, acks, operation };
+            let json = serde_json::to_string(&answer).expect("invariant: our own types serialise");
             format!("{json}\n")
         }
     };
     output::write(&shown).map(|done| if has_enough { done } else { exit::code(NO) })
 }
 
-/// What the agent has answered, and whether each region that was waited for has it.
-#[derive(Serialize)]
-struct Shown {
-    #[serde(flatten)]
-    answer: InvalidateAnswer,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    arrived: BTreeMap<String, bool>,
+/// Says what was done before a failure.
+fn after(published: usize, mut failure: Failure) -> Failure {
+    if published > 0 {
+        failure.message += &format!(" (after {published} were published)");
+    }
+    failure
 }
 
 /// How long the agent is to wait for other peers, in milliseconds: less than this program waits for it.
@@ -235,28 +217,6 @@ fn who(acks: &AcksAnswer) -> String {
     }
 }
 
-/// Whether another region has, by then, what the agent has published.
-fn has_arrived(client: &Client, region: &str, until: Instant) -> Result<bool, Failure> {
-    loop {
-        let left = until.saturating_duration_since(Instant::now());
-        let has = ask_region(client, region, left)?.read::<WaitRegionAnswer>()?.arrived;
-        if has || left.is_zero() {
-            return Ok(has);
-        }
-    }
-}
-
-/// Which regions have it, for people.
-fn where_(arrived: &BTreeMap<String, bool>) -> String {
-    let those = |which: bool| {
-        let those = arrived.iter().filter(|&(_, &has)| has == which);
-        those.map(|(region, _)| region.as_str()).collect::<Vec<_>>().join(", ")
-    };
-    let [there, late] = [true, false].map(those);
-    let there = if there.is_empty() { there } else { format!("; arrived in {there}") };
-    if late.is_empty() { there } else { format!("{there}; not yet in {late}") }
-}
-
 /// Gathers keys into requests that the agent takes.
 struct Sender {
     client: Client,
@@ -266,6 +226,9 @@ struct Sender {
     published: usize,
     /// Of the last request; those before it had enough.
     acks: Option<AcksAnswer>,
+    /// The last operation, which includes those before it, and the regions of all.
+    id: Option<String>,
+    awaited: BTreeSet<String>,
 }
 
 impl Sender {
@@ -290,13 +253,13 @@ impl Sender {
     }
 
     fn send(&mut self) -> Result<(), Failure> {
-        let sent = self.client.post("/v1/invalidate", &self.request).map_err(|mut failure| {
-            if self.published > 0 {
-                failure.message += &format!(" (after {} were published)", self.published);
-            }
-            failure
-        })?;
-        let answer = sent.read::<InvalidateAnswer>()?;
+        let sent = self.client.post("/v1/invalidate", &self.request);
+        let answer: InvalidateAnswer =
+            sent.map_err(|failure| after(self.published, failure))?.read()?;
+        if let Some(OperationAnswer { id, regions, .. }) = answer.operation {
+            self.id = Some(id);
+            self.awaited.extend(regions.into_keys());
+        }
         self.published += answer.published;
         // An answer that was not enough stays the answer.
         if self.acks.as_ref().is_none_or(|acks| acks.enough) {

@@ -18,6 +18,7 @@ mod keys;
 mod local;
 mod members;
 mod notify;
+mod op;
 mod output;
 mod records;
 mod regions;
@@ -70,7 +71,7 @@ enum Command {
     /// Show how an agent is doing: streams, queue, socket, warnings.
     Status(status::StatusArgs),
     /// Drop keys from the caches of all peers.
-    Invalidate(invalidate::InvalidateArgs),
+    Invalidate(Box<invalidate::InvalidateArgs>),
     /// Print a value that an agent holds; exit 1 if there is none.
     Get(values::GetArgs),
     /// Set a value that agents hold.
@@ -83,8 +84,14 @@ enum Command {
     Lease(records::LeaseArgs),
     /// Send a message to whoever watches a key.
     Publish(records::PublishArgs),
-    /// List the other regions that this one has links with; pause a link, or wait for it.
+    /// List the other regions, and how far behind each is.
     Regions(regions::RegionsArgs),
+    /// Pause, resume or resync what comes from another region.
+    Link(regions::LinkArgs),
+    /// Show how far a write has come in other regions, or wait for it.
+    Op(op::OpArgs),
+    /// Say to which regions a change of a key goes, and why.
+    Why(regions::WhyArgs),
     /// Stop waiting for a peer that is gone for good.
     Forget(forget::ForgetArgs),
     /// Print records as an agent applies them.
@@ -151,7 +158,10 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Dump(args) => values::dump(&args),
         Command::Lease(args) => records::lease(&args),
         Command::Publish(args) => records::publish(&args),
-        Command::Regions(args) => regions::run(&args),
+        Command::Regions(args) => regions::list(&args),
+        Command::Link(args) => regions::link(&args),
+        Command::Op(args) => op::run(&args),
+        Command::Why(args) => regions::why(&args),
         Command::Forget(args) => forget::run(&args),
         Command::Watch(args) => watch::run(&args),
         Command::Check(args) => check::run(&args),

@@ -1,116 +1,106 @@
-//! `weft regions`: the other regions, and the links with them.
+//! `weft regions`, `weft link` and `weft why`: the other regions, the links with them, and what goes there.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, ValueEnum};
 
-use super::client::{Answer, Asked, Client};
-use super::exit::{EXIT_CODES_HELP, Failure, NO, code};
-use super::invalidate::patience;
+use super::client::Asked;
+use super::exit::{EXIT_CODES_HELP, Failure};
+use super::output::printable;
 use super::table::{Align, Table};
-use crate::http::types::{PauseRequest, RegionsDocument, WaitRegionAnswer, WaitRegionRequest};
+use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, WhyAnswer};
 
-/// List the other regions that this one has links with; pause a link, or wait for it.
+/// List the other regions, and how far behind each is.
 ///
 /// Any agent of a region answers: it asks the gateways. BEHIND says how old what came from a region may be.
 #[derive(Debug, Args)]
-#[command(arg_required_else_help = true, after_long_help = format!(
-    "Examples:
-  weft regions list
-  weft invalidate -n users 42 && weft regions wait us
-  weft regions pause us
-  weft regions resume us
-
-{EXIT_CODES_HELP}"
-))]
+#[command(after_long_help = EXIT_CODES_HELP)]
 pub(super) struct RegionsArgs {
-    #[command(subcommand)]
-    command: RegionsCommand,
+    #[command(flatten)]
+    asked: Asked,
 }
 
-#[derive(Debug, Subcommand)]
-enum RegionsCommand {
-    /// Show the other regions.
-    #[command(after_long_help = EXIT_CODES_HELP)]
-    List {
-        #[command(flatten)]
-        asked: Asked,
-    },
-    /// Wait until a region with a link to this one has everything that the agent had published before, for three seconds at most; exit 1 if
-    /// not.
-    #[command(after_long_help = EXIT_CODES_HELP)]
-    Wait {
-        /// The region's name
-        region: String,
-        #[command(flatten)]
-        asked: Asked,
-    },
-    /// Take in nothing from a region, until it is resumed; nothing is lost.
-    #[command(after_long_help = EXIT_CODES_HELP)]
-    Pause {
-        /// The region's name
-        region: String,
-        #[command(flatten)]
-        asked: Asked,
-    },
-    /// Go on with a region where it was.
-    #[command(after_long_help = EXIT_CODES_HELP)]
-    Resume {
-        /// The region's name
-        region: String,
-        #[command(flatten)]
-        asked: Asked,
-    },
+/// Pause, resume or resync what comes from another region.
+///
+/// Any agent of a region can say so, and it holds for all of its gateways.
+#[derive(Debug, Args)]
+#[command(after_long_help = EXIT_CODES_HELP)]
+pub(super) struct LinkArgs {
+    /// What to do
+    action: Action,
+    /// The other region
+    region: String,
+    #[command(flatten)]
+    asked: Asked,
 }
 
-pub(super) fn run(args: &RegionsArgs) -> Result<ExitCode, Failure> {
-    match &args.command {
-        RegionsCommand::List { asked } => {
-            asked.client()?.get("/v1/regions")?.print(asked.client.output, table)?;
-            Ok(ExitCode::SUCCESS)
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Action {
+    /// Take in nothing from there; nothing is lost
+    Pause,
+    /// Go on where it was
+    Resume,
+    /// Drop all carried namespaces in this region, and compare held values
+    Resync,
+}
+
+/// Say to which regions a change of a key goes, and why.
+///
+/// That depends on what the gateways carry, and on the scopes of the agent that is asked.
+#[derive(Debug, Args)]
+#[command(after_long_help = EXIT_CODES_HELP)]
+pub(super) struct WhyArgs {
+    /// Name of the cache
+    #[arg(short, long, value_name = "NAME", default_value = "default")]
+    namespace: String,
+    /// The key
+    key: String,
+    #[command(flatten)]
+    asked: Asked,
+}
+
+pub(super) fn list(RegionsArgs { asked }: &RegionsArgs) -> Result<ExitCode, Failure> {
+    asked.client()?.get("/v1/regions")?.print(asked.client.output, table)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn link(LinkArgs { action, region, asked }: &LinkArgs) -> Result<ExitCode, Failure> {
+    let (client, region, paused) = (asked.client()?, region.clone(), *action == Action::Pause);
+    let answer = match action {
+        Action::Resync => client.post("/v1/regions/resync", &ResyncRequest { region }),
+        Action::Pause | Action::Resume => {
+            client.post("/v1/regions/pause", &PauseRequest { region, paused })
         }
-        RegionsCommand::Wait { region, asked } => wait(region, asked),
-        RegionsCommand::Pause { region, asked } => pause(region, true, asked),
-        RegionsCommand::Resume { region, asked } => pause(region, false, asked),
-    }
+    };
+    answer?.print(asked.client.output, table)?;
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Waits, at most so long, until another region has what the agent has published.
-pub(super) fn ask_region(
-    client: &Client,
-    region: &str,
-    timeout: Duration,
-) -> Result<Answer, Failure> {
-    let request = WaitRegionRequest { region: region.to_owned(), timeout_ms: patience(timeout) };
-    client.post("/v1/regions/wait", &request)
-}
-
-fn wait(region: &str, asked: &Asked) -> Result<ExitCode, Failure> {
-    let response = ask_region(&asked.client()?, region, asked.timeout.timeout)?;
-    let answer: WaitRegionAnswer = response.read()?;
-    response.print(asked.client.output, |answer: &WaitRegionAnswer| {
-        let arrived =
-            if answer.arrived { "has everything" } else { "does not have everything yet" };
-        format!("{region} {arrived}\n")
+pub(super) fn why(WhyArgs { namespace, key, asked }: &WhyArgs) -> Result<ExitCode, Failure> {
+    let answer = asked.client()?.get_with("/v1/why", &[("namespace", namespace), ("key", key)])?;
+    answer.print(asked.client.output, |WhyAnswer { why, regions, .. }: &WhyAnswer| {
+        let why = printable(why);
+        if regions.is_empty() {
+            format!("it goes to no other region that is known here: {why}\n")
+        } else {
+            format!("it goes to these regions: {why}\n{}", rows(regions))
+        }
     })?;
-    Ok(if answer.arrived { ExitCode::SUCCESS } else { code(NO) })
-}
-
-fn pause(region: &str, paused: bool, asked: &Asked) -> Result<ExitCode, Failure> {
-    let request = PauseRequest { region: region.to_owned(), paused };
-    asked.client()?.post("/v1/regions/pause", &request)?.print(asked.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn table(document: &RegionsDocument) -> String {
+    rows(&document.regions)
+}
+
+fn rows(regions: &[RegionRow]) -> String {
     let mut table = Table::new([
         ("REGION", Align::Left),
         ("GATEWAYS", Align::Right),
         ("BEHIND S", Align::Right),
         ("STATE", Align::Left),
     ]);
-    for region in &document.regions {
+    for region in regions {
         let behind = region.age_ms.map(|age| format!("{}.{:03}", age / 1_000, age % 1_000));
         let state = match (region.paused, region.gateways, &region.via) {
             (true, ..) => "paused".to_owned(),

@@ -44,6 +44,9 @@ pub(super) struct WatchArgs {
     /// Only keys that match: * stands for any text, ? for one byte
     #[arg(long, value_name = "PATTERN", group = "keys")]
     pattern: Option<String>,
+    /// Only records of these topics, as invalidation.eu.users: * is one word, # the rest
+    #[arg(long, value_name = "PATTERN")]
+    topic: Option<String>,
     /// Go on after a cursor of --output json; 0 begins with the oldest record
     #[arg(long, value_name = "CURSOR")]
     after: Option<Cursor>,
@@ -62,6 +65,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
     query.extend(args.key.clone().map(|key| ("key", key)));
     query.extend(args.prefix.clone().map(|prefix| ("prefix", prefix)));
     query.extend(args.pattern.clone().map(|pattern| ("pattern", pattern)));
+    query.extend(args.topic.clone().map(|topic| ("topic", topic)));
     let client = Client::streaming(&args.client, args.timeout.timeout)?;
     // As a browser does: an address has no room for the cursor of a large mesh.
     let headers: Vec<_> =
@@ -134,7 +138,8 @@ fn sentence(line: &WatchLine) -> Option<String> {
             };
             let said = record.reason.as_ref().or(record.message.as_ref());
             let why = said.map_or_else(String::new, |why| format!(": {why}"));
-            format!("{}/{} {} {what}{why}", record.origin, record.seq, record.namespace)
+            let from = record.region.as_ref().map_or_else(String::new, |of| format!(" from {of}"));
+            format!("{}/{} {} {what}{from}{why}", record.origin, record.seq, record.namespace)
         }
         WatchLine::Flushed(flushed) => format!("flushed: {}", flushed.reason),
         WatchLine::Lagged { missed, origin, from, to, .. } => {

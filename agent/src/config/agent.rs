@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use weft::{DEFAULT_PORT, HorizonPolicy};
+use weft::{DEFAULT_PORT, HorizonPolicy, Scope};
 use weft_proto::id::{ClusterName, Label, Namespace, PeerName};
 
 use super::error::ConfigError;
@@ -75,6 +75,7 @@ pub(crate) struct AgentConfig {
     /// Other regions, each with or without the address of a gateway: `us=gw.us.example:7990`.
     pub(crate) links: Sourced<Vec<String>>,
     pub(crate) carries: Sourced<Vec<String>>,
+    pub(crate) scopes: Sourced<Vec<String>>,
     pub(crate) source_lag: Sourced<Duration>,
     pub(crate) link_key: Sourced<SecretConfig>,
     pub(crate) http: Sourced<HttpListen>,
@@ -113,6 +114,7 @@ impl AgentConfig {
             gateway: from.text_or(Setting::Gateway, None, |text| value::address(text).map(Some))?,
             links: from.list(Setting::Link, link)?,
             carries: from.list(Setting::Carry, namespace)?,
+            scopes: from.list(Setting::Scope, scope)?,
             source_lag: from.text_or(Setting::SourceLag, Duration::ZERO, duration::parse)?,
             link_key: from.secret(Setting::LinkKey, Setting::LinkKeyFile)?,
             http: from.text_or(Setting::Http, HttpListen::At(HTTP_DEFAULT), http)?,
@@ -162,6 +164,11 @@ impl AgentConfig {
         }
     }
 
+    /// To which regions changes go.
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = Scope> {
+        self.scopes.value.iter().map(|text| text.parse().expect("invariant: it was checked"))
+    }
+
     /// A gateway has something to do, and a key to do it with.
     fn check_regions(&self) -> Result<(), ConfigError> {
         let missing = |origin: &SettingSource, problem: &str| {
@@ -172,6 +179,12 @@ impl AgentConfig {
             return missing(
                 &self.separate_regions.origin,
                 "this peer names no region: add --region",
+            );
+        }
+        if self.scopes().any(|scope| self.held.value.iter().any(|held| held == scope.namespace())) {
+            return missing(
+                &self.scopes.origin,
+                "held values have no scope: all regions have all of them",
             );
         }
         let Self { links, gateway, carries, .. } = self;
@@ -260,6 +273,10 @@ fn horizon(text: &str) -> Result<HorizonPolicy, String> {
 
 fn namespace(text: &str) -> Result<String, String> {
     Namespace::new(text).map(|name| name.to_string()).map_err(|error| error.to_string())
+}
+
+fn scope(text: &str) -> Result<String, String> {
+    text.parse::<Scope>().map(|scope| scope.to_string()).map_err(|error| error.to_string())
 }
 
 /// `REGION` or `REGION=HOST:PORT`.

@@ -79,6 +79,7 @@ fn shown(config: &AgentConfig, setting: Setting) -> (Shown, &SettingSource) {
         },
         Setting::Link => (list(&config.links.value), &config.links.origin),
         Setting::Carry => (list(&config.carries.value), &config.carries.origin),
+        Setting::Scope => (list(&config.scopes.value), &config.scopes.origin),
         Setting::SourceLag => {
             let lag = format!("{}ms", config.source_lag.value.as_millis());
             (text(&lag), &config.source_lag.origin)

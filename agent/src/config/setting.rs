@@ -42,6 +42,7 @@ pub(crate) enum Setting {
     MulticastInterface,
     Name,
     Region,
+    Scope,
     Seed,
     SeparateRegions,
     SourceLag,
@@ -50,7 +51,7 @@ pub(crate) enum Setting {
 
 impl Setting {
     /// Every setting, in the order in which `config print` shows them.
-    pub(crate) const ALL: [Self; 29] = [
+    pub(crate) const ALL: [Self; 30] = [
         Self::Cluster,
         Self::Name,
         Self::Region,
@@ -71,6 +72,7 @@ impl Setting {
         Self::Gateway,
         Self::Link,
         Self::Carry,
+        Self::Scope,
         Self::SourceLag,
         Self::LinkKey,
         Self::LinkKeyFile,
@@ -110,6 +112,7 @@ impl Setting {
             Self::MulticastInterface => "multicast-interface",
             Self::Name => "name",
             Self::Region => "region",
+            Self::Scope => "scope",
             Self::Seed => "seed",
             Self::SeparateRegions => "separate-regions",
             Self::SourceLag => "source-lag",
@@ -124,9 +127,12 @@ impl Setting {
 
     pub(crate) const fn shape(self) -> Shape {
         match self {
-            Self::Seed | Self::MulticastInterface | Self::Held | Self::Link | Self::Carry => {
-                Shape::List
-            }
+            Self::Seed
+            | Self::MulticastInterface
+            | Self::Held
+            | Self::Link
+            | Self::Carry
+            | Self::Scope => Shape::List,
             Self::Insecure | Self::HttpInsecure | Self::SeparateRegions => Shape::Switch,
             _ => Shape::Text,
         }

@@ -233,6 +233,7 @@ held-limit = \"256MiB\"                    # default
 # gateway: none                          # default
 link = []                                # default
 carry = []                               # default
+scope = []                               # default
 source-lag = \"0ms\"                       # default
 # link-key: none                         # default
 # link-key-file: none                    # default

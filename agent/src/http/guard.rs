@@ -23,7 +23,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::ApiError;
 use super::hex::from_hex;
-use super::limits::{KNOWN_REQUESTS_MAX, REFUSED_BODY_BYTES_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX};
+use super::limits::{
+    KNOWN_REQUESTS_MAX, REFUSED_BODY_BYTES_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX, WAIT_TIMEOUT_MAX,
+};
 use super::serve::{Busy, Connection};
 use super::token::BearerToken;
 
@@ -67,7 +69,9 @@ impl Guard {
             // For an answer that goes on after it has begun.
             request.extensions_mut().insert(Arc::clone(known));
         }
-        match tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await {
+        let may_wait = matches!(request.uri().path(), "/v1/invalidate" | "/v1/operations");
+        let time = if may_wait { REQUEST_TIMEOUT + WAIT_TIMEOUT_MAX } else { REQUEST_TIMEOUT };
+        match tokio::time::timeout(time, next.run(request)).await {
             Ok(response) => response,
             Err(_) => ApiError::new(StatusCode::REQUEST_TIMEOUT, "the request took too long")
                 .into_response(),

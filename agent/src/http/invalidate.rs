@@ -18,7 +18,8 @@ use weft_proto::id::Namespace;
 use super::error::ApiError;
 use super::hex::from_hex;
 use super::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
-use super::regions::check_targets;
+use super::operations::{admit, answer, as_asked};
+use super::regions::{check_targets, regions};
 use super::router::Admin;
 use super::types::{AcksAnswer, AcksStatus, InvalidateAnswer, InvalidateRequest, SCHEMA};
 
@@ -42,7 +43,8 @@ pub(super) async fn invalidate(
         if count > 0 {
             return Err(ApiError::bad_request("all and anything else exclude each other"));
         }
-        return publish(&request, vec![mesh.invalidate_all(namespace)]).await;
+        let publishes = publish(&request, vec![mesh.invalidate_all(namespace)]);
+        return wait(&admin, &request, mesh.invalidate_all(namespace), publishes).await;
     }
     if count == 0 {
         return Err(ApiError::bad_request("no keys; to drop all, say \"all\": true"));
@@ -57,13 +59,35 @@ pub(super) async fn invalidate(
         .map(|digits| from_hex(digits).ok_or_else(no_hex))
         .collect::<Result<_, _>>()?;
     let keys = keys.iter().map(String::as_bytes).chain(bytes.iter().map(Vec::as_slice));
+    // What is no key goes wherever any key may.
+    let whole = match tags.iter().chain(prefixes).chain(patterns).next() {
+        Some(text) => mesh.invalidate_prefix(namespace, text.as_bytes()),
+        None => mesh.invalidate_keys(namespace, keys.clone()),
+    };
     let keys = keys.map(|key| mesh.invalidate(namespace, key));
     let tags = tags.iter().map(|tag| mesh.invalidate_tag(namespace, tag.as_bytes()));
     let prefixes =
         prefixes.iter().map(|prefix| mesh.invalidate_prefix(namespace, prefix.as_bytes()));
     let patterns =
         patterns.iter().map(|pattern| mesh.invalidate_pattern(namespace, pattern.as_bytes()));
-    publish(&request, keys.chain(tags).chain(prefixes).chain(patterns).collect()).await
+    let all = keys.chain(tags).chain(prefixes).chain(patterns).collect();
+    wait(&admin, &request, whole, publish(&request, all)).await
+}
+
+/// Publishes, and waits for other regions if that is asked. `whole` is not published: it goes where any part of the request does.
+async fn wait<K: AsRef<[u8]> + Send>(
+    admin: &Admin,
+    request: &InvalidateRequest,
+    whole: Invalidate<'_, K>,
+    publishes: impl Future<Output = Result<InvalidateAnswer, ApiError>>,
+) -> Result<Json<InvalidateAnswer>, ApiError> {
+    let Some(asked) = &request.wait else { return publishes.await.map(Json) };
+    let (_place, regions) = (admit(admin, asked).await?, regions(admin).await?);
+    let awaited = as_asked(said(request, whole).wait(regions, asked.stage), asked).check()?;
+    let done = publishes.await?;
+    let operation = answer(as_asked(regions.wait(asked.stage), asked).in_regions(awaited)).await;
+    let operation = Some(operation.map_err(|error| error.after_publishing(done.published))?);
+    Ok(Json(InvalidateAnswer { operation, ..done }))
 }
 
 /// One after another, if none of them is refused for what it says. What is to be waited for is waited for
@@ -71,7 +95,7 @@ pub(super) async fn invalidate(
 async fn publish<K: AsRef<[u8]> + Send>(
     request: &InvalidateRequest,
     all: Vec<Invalidate<'_, K>>,
-) -> Result<Json<InvalidateAnswer>, ApiError> {
+) -> Result<InvalidateAnswer, ApiError> {
     let all = all.into_iter().map(|invalidate| said(request, invalidate));
     let mut all: Vec<_> = all.collect();
     let checked = all.iter().try_for_each(Invalidate::check);
@@ -105,7 +129,7 @@ async fn publish<K: AsRef<[u8]> + Send>(
             }
         }),
     };
-    Ok(Json(InvalidateAnswer { schema: SCHEMA, published, acks }))
+    Ok(InvalidateAnswer { schema: SCHEMA, published, acks, operation: None })
 }
 
 /// With all that the request says besides what goes.

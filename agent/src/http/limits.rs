@@ -17,6 +17,13 @@ pub(super) const KNOWN_REQUESTS_MAX: usize = 96;
 pub(super) const WATCHES_MAX: usize = 32;
 const _: () = assert!(WATCHES_MAX < KNOWN_REQUESTS_MAX);
 
+/// Requests that wait for other regions at once; more get 503. With the watchers they can't lock an operator out.
+pub(super) const WAITS_MAX: usize = 48;
+const _: () = assert!(WAITS_MAX + WATCHES_MAX < KNOWN_REQUESTS_MAX);
+
+/// They have this long beside [`REQUEST_TIMEOUT`]; who needs more asks again.
+pub(super) const WAIT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
 /// Request line and headers together: the longest address and as much again.
 pub(super) const HEAD_BYTES_MAX: usize = 56 * 1024;
 const _: () = assert!(HEAD_BYTES_MAX >= 2 * URI_BYTES_MAX);

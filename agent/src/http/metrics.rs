@@ -66,6 +66,7 @@ mod tests {
             &mut metrics.directory_drops,
             &mut metrics.log_events_lost,
             &mut metrics.acks,
+            &mut metrics.operations,
         ] {
             by_reason.push(("any", 1));
         }

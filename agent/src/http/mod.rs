@@ -8,7 +8,8 @@
 //! | `GET /v1/acks` | who has applied a record by now: `boot` and `seq` |
 //! | `GET /v1/keys`, `POST /v1/keys/add`, `use`, `drop` | the keys, and changing them |
 //! | `POST /v1/forget` | stops waiting for a peer that is gone for good: `{"peer"}` |
-//! | `GET /v1/regions`, `POST /v1/regions/pause`, `wait` | the other regions; takes in nothing from one, or waits for it |
+//! | `GET /v1/regions`, `POST /v1/regions/pause`, `resync` | the other regions; takes in nothing from one, or doubts what came |
+//! | `/v1/operations`, `GET /v1/why` | how far a write has come there; where it would go |
 //! | `POST /v1/lease`, `/v1/publish` | keeps a lease alive or ends it; tells those who watch a key something |
 //! | `GET /v1/watch` | records as they are applied: lines of JSON, server-sent events, or a WebSocket |
 //! | `GET /v1/values`, `/v1/values/dump`, `POST /v1/values/set`, `delete` | values that the agent holds |
@@ -32,6 +33,7 @@ mod keys;
 mod limits;
 mod listen;
 mod metrics;
+mod operations;
 mod read;
 mod records;
 mod regions;

@@ -72,7 +72,9 @@ async fn published(
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
     let done = tokio::time::timeout(PUBLISH_TIMEOUT, call.into_future()).await;
     match done.unwrap_or(Err(PublishError::Backpressure)) {
-        Ok(()) => Ok(Json(InvalidateAnswer { schema: SCHEMA, published: 1, acks: None })),
+        Ok(()) => {
+            Ok(Json(InvalidateAnswer { schema: SCHEMA, published: 1, acks: None, operation: None }))
+        }
         Err(
             error @ (PublishError::Backpressure
             | PublishError::Closed

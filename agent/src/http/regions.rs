@@ -1,21 +1,20 @@
-//! `GET /v1/regions`: the other regions. `POST /v1/regions/pause`: takes in nothing from one, or goes on. `POST /v1/regions/wait`: answers
-//! when one has what this agent had published.
-
-use std::time::Duration;
+//! `GET /v1/regions`: the other regions. `POST /v1/regions/pause`: takes in nothing from one, or goes on. `POST /v1/regions/resync`: doubts
+//! what came from one. `GET /v1/why`: to which of them a change of a key goes.
 
 use axum::Json;
-use axum::extract::State;
-use axum::extract::rejection::JsonRejection;
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::{Query, State};
+use serde::Deserialize;
 use tokio::time::timeout;
-use weft::Regions;
+use weft::{Regions, Scope};
 
 use super::error::ApiError;
 use super::limits::{ACK_TIMEOUT_MAX, LOOP_TIMEOUT};
 use super::router::Admin;
-use super::types::{PauseRequest, RegionsDocument, SCHEMA, WaitRegionAnswer, WaitRegionRequest};
+use super::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHEMA, WhyAnswer};
 
 /// What gateways say is held here from the first question on.
-async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {
+pub(super) async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {
     let opened = timeout(ACK_TIMEOUT_MAX, admin.regions());
     let late = || ApiError::unavailable("what gateways say is yet to be had from other peers");
     opened.await.map_err(|_| late())?.map_err(|error| ApiError::unavailable(error.to_string()))
@@ -72,18 +71,41 @@ pub(super) async fn pause(
     list_of(regions).await
 }
 
-pub(super) async fn wait(
+pub(super) async fn resync(
     State(admin): State<Admin>,
-    request: Result<Json<WaitRegionRequest>, JsonRejection>,
-) -> Result<Json<WaitRegionAnswer>, ApiError> {
-    let Json(WaitRegionRequest { region, timeout_ms }) = request?;
-    let patience = Duration::from_millis(timeout_ms);
-    if patience.is_zero() || patience > ACK_TIMEOUT_MAX {
-        let message = format!("timeout_ms is 1 to {}", ACK_TIMEOUT_MAX.as_millis());
-        return Err(ApiError::bad_request(message));
-    }
+    request: Result<Json<ResyncRequest>, JsonRejection>,
+) -> Result<Json<RegionsDocument>, ApiError> {
+    let Json(ResyncRequest { region }) = request?;
     let regions = regions(&admin).await?;
     linked(regions, &region)?;
-    let arrived = regions.arrived_in(&region, patience).await.is_ok();
-    Ok(Json(WaitRegionAnswer { schema: SCHEMA, arrived }))
+    let cut = |_| ApiError::unavailable(format!("no gateway imports from region {region:?} now"));
+    regions.resync(&region, ACK_TIMEOUT_MAX).await.map_err(cut)?;
+    list_of(regions).await
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WhyQuery {
+    namespace: String,
+    key: String,
+}
+
+pub(super) async fn why(
+    State(admin): State<Admin>,
+    query: Result<Query<WhyQuery>, QueryRejection>,
+) -> Result<Json<WhyAnswer>, ApiError> {
+    let Query(WhyQuery { namespace, key }) =
+        query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let Json(RegionsDocument { carried, mut regions, .. }) =
+        list_of(regions(&admin).await?).await?;
+    let (is_carried, scope) = (carried.contains(&namespace), admin.mesh.scope_of(&namespace, key));
+    let named = scope.and_then(Scope::regions);
+    let is_named = |row: &RegionRow| named.as_ref().is_none_or(|all| all.contains(&&*row.region));
+    regions.retain(|row| is_carried && is_named(row));
+    let why = match scope {
+        _ if !is_carried => format!("no live gateway carries {namespace}"),
+        Some(scope) => format!("gateways carry {namespace}, and its scope is `{scope}`"),
+        None => format!("gateways carry {namespace}, and no scope matches the key"),
+    };
+    Ok(Json(WhyAnswer { schema: SCHEMA, why, scope: scope.map(ToString::to_string), regions }))
 }

@@ -14,17 +14,18 @@ use weft::{Gateway, GatewayStatus, HeldError, Mesh, Regions};
 
 use super::error::ApiError;
 use super::guard::Guard;
-use super::limits::{INVALIDATE_BODY_BYTES_MAX, LOOP_TIMEOUT, WATCHES_MAX};
+use super::limits::{INVALIDATE_BODY_BYTES_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::token::BearerToken;
 use super::types::Gate;
 use super::values::{self, Namespaces};
-use super::{forget, invalidate, keys, metrics, read, records, regions, watch};
+use super::{forget, invalidate, keys, metrics, operations, read, records, regions, watch};
 
 /// What the handlers share.
 #[derive(Clone)]
 pub(crate) struct Admin {
     pub(super) mesh: Mesh,
     pub(super) watches: Arc<Semaphore>,
+    pub(super) waits: Arc<Semaphore>,
     pub(super) held: Namespaces,
     gateway: Arc<OnceLock<Gateway>>,
     regions: Arc<OnceCell<Regions>>,
@@ -35,7 +36,8 @@ impl Admin {
     pub(crate) fn new(mesh: Mesh, held: Namespaces, token: Option<BearerToken>) -> Self {
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
         let (gateway, regions) = (Arc::default(), Arc::default());
-        Self { mesh, watches, held, gateway, regions, guard: Guard::new(token) }
+        let waits = Arc::new(Semaphore::new(WAITS_MAX));
+        Self { mesh, watches, waits, held, gateway, regions, guard: Guard::new(token) }
     }
 
     /// Shows the peer's gateway too, and keeps it.
@@ -105,7 +107,9 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/v1/forget", post(forget::forget))
         .route("/v1/regions", get(regions::list))
         .route("/v1/regions/pause", post(regions::pause))
-        .route("/v1/regions/wait", post(regions::wait))
+        .route("/v1/regions/resync", post(regions::resync))
+        .route("/v1/operations", get(operations::stats).post(operations::follow))
+        .route("/v1/why", get(regions::why))
         .route("/v1/lease", post(records::lease))
         .route("/v1/publish", post(records::publish))
         .route("/v1/watch", get(watch::watch))

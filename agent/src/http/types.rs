@@ -15,7 +15,8 @@ mod regions;
 mod status;
 
 pub(crate) use self::regions::{
-    PauseRequest, RegionsDocument, WaitRegionAnswer, WaitRegionRequest,
+    OperationAnswer, OperationRequest, OperationsDocument, PauseRequest, RegionRow,
+    RegionsDocument, ResyncRequest, WaitRequest, WhyAnswer,
 };
 pub(crate) use self::status::{Link, StatusDocument, Stream, multicast_words};
 
@@ -183,6 +184,9 @@ pub(crate) struct InvalidateRequest {
     /// Only these other regions drop it, and this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) only_regions: Option<Vec<String>>,
+    /// Answer only when it has come so far in other regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wait: Option<WaitRequest>,
     /// Answer only when so many other peers have applied it,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acked: Option<usize>,
@@ -223,6 +227,9 @@ pub(crate) struct InvalidateAnswer {
     /// Where acknowledgements were asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acks: Option<AcksAnswer>,
+    /// Where other regions were waited for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) operation: Option<OperationAnswer>,
 }
 
 /// The answer to `GET /v1/values`.

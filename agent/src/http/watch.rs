@@ -48,6 +48,7 @@ pub(super) struct WatchQuery {
     key_hex: Option<String>,
     prefix: Option<String>,
     pattern: Option<String>,
+    topic: Option<String>,
     after: Option<String>,
 }
 
@@ -112,6 +113,9 @@ fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiErro
         }
         _ => return Err(refuse(&"key, key_hex, prefix and pattern exclude each other")),
     };
+    if let Some(topic) = &query.topic {
+        filter = filter.topic(topic).map_err(|error| refuse(&error))?;
+    }
     // A browser that comes back asks for the same address, and says by the header how far it is.
     let told = headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or("?").to_owned());
     match told.filter(|id| !id.is_empty()).or(query.after) {

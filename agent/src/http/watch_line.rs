@@ -107,6 +107,9 @@ pub(crate) struct AppliedLine {
     /// Why, if the publisher said so.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) reason: Option<String>,
+    /// The region that it was written in, if another one.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub(crate) region: Option<String>,
     /// The key's hash, 16 hexadecimal digits.
     pub(crate) hash: String,
     /// The tag, the prefix, the pattern or the key of a message, and the key where the namespace carries
@@ -167,6 +170,7 @@ impl From<Applied> for AppliedLine {
             kind: applied.kind.label().to_owned(),
             soft: applied.soft,
             reason: applied.reason,
+            region: applied.region,
             hash: format!("{:016x}", applied.hash),
             key,
             key_hex,

@@ -355,7 +355,16 @@ impl<V: Send + Sync + 'static> Flights<V> {
         table.get(&name).is_some_and(|flight| store.is_current(hash, key, flight.began))
     }
 
-    /// How many that are.
+    /// The same, whatever its error would be. Looks through many that are under way.
+    pub fn has_any(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
+        store.is_here()
+            && self
+                .part(part_of(hash))
+                .iter()
+                .any(|((of, _), flight)| **of == *key && store.is_current(hash, key, flight.began))
+    }
+
+    /// How many are under way.
     pub fn count(&self) -> usize {
         (0..PARTS).map(|part| self.part(part).len()).sum()
     }

@@ -228,6 +228,7 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
             standing: watch::Sender::new(standing),
             holders: 0.into(),
             conflicts: 0.into(),
+            ignored: 0.into(),
             own: Own { writer: random(), ..Own::default() }.into(),
             // Its snapshot may come to others.
             alone_as: Origin { peer: PeerId(random()), boot: Boot(random()) },

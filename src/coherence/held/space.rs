@@ -45,6 +45,8 @@ pub struct HeldState {
     /// Writes of others that one of this peer has won against, where neither had seen the other. Only the winner's peer counts
     /// them; values that are merged have none.
     pub conflicts: u64,
+    /// Writes that came after a newer one of their key, and changed nothing.
+    pub ignored: u64,
     /// Bytes that the [history](crate::HeldBuilder::history) takes.
     pub history_bytes: usize,
 }
@@ -61,6 +63,7 @@ pub(super) struct Space {
     /// Other live peers that hold it.
     pub(super) holders: AtomicU64,
     pub(super) conflicts: AtomicU64,
+    pub(super) ignored: AtomicU64,
     /// Whose shares this peer goes on with.
     pub(super) own: Mutex<Own>,
     /// Whose records there are where no loop numbers them.
@@ -94,6 +97,7 @@ impl Space {
             limit: self.limit,
             holders: self.holders.load(Relaxed),
             conflicts: self.conflicts.load(Relaxed),
+            ignored: self.ignored.load(Relaxed),
             history_bytes: self.map.history().map_or(0, History::bytes),
         }
     }

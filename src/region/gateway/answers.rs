@@ -24,9 +24,9 @@ use crate::region::freshness::{age_here, nanos};
 use crate::region::import::Positions;
 
 /// The longest anybody waits for a token, which may be forged and never come true.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
-/// Peers of this region that wait at a time. Beyond it they are refused.
-const WAITING_MAX: usize = 1_024;
+pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(60);
+/// Questions of this region's peers that wait at a time. Beyond it they are refused, and asked again.
+const WAITING_MAX: usize = 4_096;
 
 fn answer(question: Question, answer: Option<impl Serialize>) {
     // What can't be written is no answer.
@@ -67,10 +67,7 @@ impl Inner {
         connection: &Connection,
         (number, token): (u64, ConsistencyToken),
     ) -> io::Result<()> {
-        let registry = &self.importer.registry;
-        let until = registry.time().now().as_nanos().saturating_add(nanos(PATIENCE_MAX));
-        let reached = registry.token_requests().reach(&token, BootTime::from_nanos(until)).await;
-        if reached.is_err() {
+        if self.reach(&token).await.is_none() {
             return Ok(());
         }
         connection.promise(&Frame::Reached { number, carries: self.carried.print() })
@@ -116,16 +113,18 @@ impl Inner {
                         answer(question, arrived.ok().flatten().map(|token| token.to_string()));
                     });
                 }
-                Ok(Asks::Passage { region, token, patience }) if waiting.len() < WAITING_MAX => {
-                    let (Ok(token), Ok(region)) = (token.parse(), Label::new(region)) else {
-                        continue;
-                    };
-                    let inner = Arc::clone(&self);
+                Ok(Asks::Progress { token, inquiry }) if waiting.len() < WAITING_MAX => {
+                    let Ok(token) = token.parse() else { continue };
+                    let (inner, patience) = (Arc::clone(&self), inquiry.patience.min(PATIENCE_MAX));
                     waiting.spawn(async move {
-                        let passes = inner.passage(&region, &token);
-                        let passed = timeout(patience.min(PATIENCE_MAX), passes).await;
-                        answer(question, passed.ok().flatten());
+                        let told = timeout(patience, inner.send_on(&token, inquiry)).await;
+                        answer(question, told.ok().flatten());
                     });
+                }
+                Ok(Asks::Resync(region)) if waiting.len() < WAITING_MAX => {
+                    let Ok(region) = Label::new(region) else { continue };
+                    let inner = Arc::clone(&self);
+                    waiting.spawn(async move { answer(question, inner.resync(&region).await) });
                 }
                 _ => {}
             }
@@ -149,21 +148,22 @@ impl Inner {
         self.importer.registry.token_requests().issue().await.ok()
     }
 
-    /// Waits until another region has all that a token of this one is about.
-    async fn passage(&self, region: &Label, token: &ConsistencyToken) -> Option<bool> {
-        let connection = {
-            let sessions = self.sessions();
-            let exports = |session: &&super::Session| {
-                session.region == *region && session.connection.is_exporting.load(Relaxed)
-            };
-            Arc::clone(&sessions.values().find(exports)?.connection)
-        };
+    /// Waits until all of a token of this region is applied here.
+    pub(super) async fn reach(&self, token: &ConsistencyToken) -> Option<()> {
         let registry = &self.importer.registry;
         let until = registry.time().now().as_nanos().saturating_add(nanos(PATIENCE_MAX));
-        registry.token_requests().reach(token, BootTime::from_nanos(until)).await.ok()?;
-        let number = self.last_awaited.fetch_add(1, Relaxed);
-        let is_told = connection.wait_for(number);
-        connection.promise(&Frame::Tell { number, carries: self.carried.print() }).ok()?;
-        is_told.await.is_ok().then_some(true)
+        registry.token_requests().reach(token, BootTime::from_nanos(until)).await.ok()
+    }
+
+    /// Drops what is carried, in this region alone, and has values compared: if this gateway imports from there.
+    async fn resync(&self, region: &Label) -> Option<bool> {
+        let brings = |session: &&super::Session| {
+            let from = session.connection.from.get().filter(|_| session.imports);
+            from.is_some_and(|from| from.region == *region || from.others.contains(region))
+        };
+        let connection = Arc::clone(&self.sessions().values().find(brings)?.connection);
+        connection.lacks(self.carried.names.iter().cloned());
+        let all = Frame::Clear(self.carried.all());
+        self.importer.take_again(connection.from.get()?, &all).await.ok().map(|_| true)
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, oneshot};
@@ -14,9 +15,13 @@ use crate::region::asking::RegionHorizon;
 use crate::region::channel::Sender;
 use crate::region::frame::{Frame, Frames};
 use crate::region::import::Neighbour;
+use crate::region::progress::Progress;
 
 /// Promises that are not kept yet, tokens that are waited for, and frames that wait to be sent: beyond it nothing is promised.
 pub(super) const PROMISES_MAX: usize = 1_024;
+
+/// Who waits for an answer of the other side.
+type Awaited = oneshot::Sender<Option<Progress>>;
 
 /// See the module.
 pub(super) struct Connection {
@@ -43,7 +48,7 @@ pub(super) struct Connection {
     promises: Mutex<Vec<Frames>>,
     pub(super) promised: Notify,
     /// By number, who waits for what the other side is to say; nobody any more when it has ended.
-    awaited: Mutex<Option<BTreeMap<u64, oneshot::Sender<()>>>>,
+    awaited: Mutex<Option<BTreeMap<u64, Awaited>>>,
 }
 
 impl Connection {
@@ -70,6 +75,13 @@ impl Connection {
     /// Sends frames. Not to be cancelled: a message that is cut off ends the connection.
     pub(super) async fn send(&self, frames: &Frames) -> io::Result<()> {
         self.sender.lock().await.send(frames).await
+    }
+
+    /// Whether records go to the other side: those that came from a region, or those of this one.
+    pub(super) fn exports(&self, of: Option<&str>) -> bool {
+        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_exporting.load(Relaxed)
+            && of.is_none_or(|of| others.iter().any(|(other, _)| other == of))
     }
 
     /// Some values in these namespaces may be missing here.
@@ -108,7 +120,7 @@ impl Connection {
     }
 
     /// Somebody waits for what the other side is to say; not for longer than the connection lasts.
-    pub(super) fn wait_for(&self, number: u64) -> oneshot::Receiver<()> {
+    pub(super) fn wait_for(&self, number: u64) -> oneshot::Receiver<Option<Progress>> {
         let (said, is_said) = oneshot::channel();
         if let Some(all) = &mut *self.awaited.lock().unwrap_or_else(PoisonError::into_inner) {
             all.retain(|_, said| !said.is_closed());
@@ -118,11 +130,11 @@ impl Connection {
     }
 
     /// It has said that.
-    pub(super) fn heard(&self, number: u64) {
+    pub(super) fn heard(&self, number: u64, progress: Option<Progress>) {
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
         let said = awaited.as_mut().and_then(|all| all.remove(&number));
         // Whoever waited may have given up.
-        said.map(|said| said.send(()));
+        said.map(|said| said.send(progress));
     }
 
     /// The connection has ended.

@@ -25,7 +25,7 @@ use crate::region::export::{Exporter, PORTION_EVERY};
 use crate::region::frame::{Frame, Frames};
 use crate::region::later::{Due, Later, later};
 use crate::region::routes::PATHS_MAX;
-use crate::watch::{Cursor, WatchFilter};
+use crate::watch::{Cursor, WatchBatch, WatchFilter};
 
 /// How long a connection may take to be sealed, and how many may be at it: one more ends the oldest, so that those who say nothing
 /// keep nobody out.
@@ -208,29 +208,21 @@ impl Inner {
                     let Ok(token) = token.parse() else { continue };
                     tasks.spawn(async move { inner.promise_token(&own, (number, token)).await });
                 }
-                Frame::Tell { number, carries } if has_room => {
+                Frame::Tell { number, carries, inquiry } if has_room => {
                     // It has been passed over, if this gateway carries less, or imports no more.
                     let imports = own.from.get().is_some() && !own.is_spent.load(Relaxed);
-                    if imports && carries == self.carried.print() {
-                        let told = Frames::one(&Frame::Told(number))?;
-                        // By itself: who waits for room on the link must go on reading.
-                        tasks.spawn(async move {
-                            // While it waits in the queue, it could be lost with this gateway.
-                            match inner.importer.number_all().await {
-                                Ok(_) => own.send(&told).await,
-                                Err(_) => Ok(()),
-                            }
-                        });
-                    }
+                    let inquiry = (imports && carries == self.carried.print()).then_some(inquiry);
+                    // By itself: who waits for room on the link must go on reading.
+                    tasks.spawn(inner.tell(own, number, inquiry));
                 }
                 Frame::Compare(question) if !connection.is_answering.swap(true, Relaxed) => {
                     tasks.spawn(inner.answer_comparison(own, question.to_vec()));
                 }
                 Frame::Reach { .. } | Frame::Tell { .. } | Frame::Compare(_) => {}
                 Frame::Compared(says) => connection.compared(says).await,
-                Frame::Told(number) => connection.heard(number),
+                Frame::Told { number, progress } => connection.heard(number, progress),
                 Frame::Reached { number, carries } if carries == self.carried.print() => {
-                    connection.heard(number);
+                    connection.heard(number, None);
                 }
                 Frame::Reached { .. } => {}
                 Frame::Paths(rows) => {
@@ -336,15 +328,25 @@ impl Inner {
         let (began, mut exporter) = (Instant::now(), Exporter::new(to, others, after.is_none()));
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
+        let mut newest = self.mesh.watch_batches();
         let mut portions = interval(PORTION_EVERY);
         portions.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !connection.is_enough.load(Relaxed) {
             for frames in connection.take_promises() {
                 exporter.promise(&mut watch, frames);
             }
+            let mut ahead = Frames::default();
+            while let Some(batch) = newest.try_next() {
+                if let WatchBatch::Applied(batch) = batch {
+                    exporter.say_ahead(&self.carried, &batch, &mut ahead)?;
+                }
+            }
             let (mut frames, before) = (Frames::default(), exporter.records);
             let is_more = exporter.say(&self.carried, began.elapsed(), &mut watch, &mut frames)?;
             self.figures.exported.fetch_add(exporter.records - before, Relaxed);
+            if !ahead.0.is_empty() && (is_more || watch.is_reading_on()) {
+                connection.send(&ahead).await?;
+            }
             if !frames.0.is_empty() {
                 connection.send(&frames).await?;
             }

@@ -25,6 +25,8 @@ use crate::region::routes::{PATHS_MAX, Path, through};
 const SETTLES: Duration = Duration::from_secs(1);
 /// How often a neighbour is told of the same ways.
 const TOLD_FOR: Duration = Duration::from_secs(10);
+/// For so long a region that was reached through others is still listed, and waited for.
+const MISSED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often it is looked at who imports.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -37,6 +39,7 @@ impl Inner {
         let mut unlike = Vec::new();
         // Since when the records of other regions should come another way.
         let mut changes = BTreeMap::<Label, Instant>::new();
+        let mut reached = Reached::default();
         loop {
             if !self.mesh.is_running() {
                 self.sessions().values().for_each(|session| session.task.abort());
@@ -44,7 +47,7 @@ impl Inner {
             }
             let connected: BTreeSet<Label> =
                 self.sessions().values().map(|session| session.region.clone()).collect();
-            let links = self.links(&connected);
+            let links = self.links(&connected, &reached);
             let says = (self.mesh.status().name, links);
             if told.as_ref() != Some(&says) || told_at.elapsed() > STANDS / 3 {
                 // Another peer may have the name that was ours.
@@ -65,6 +68,7 @@ impl Inner {
             }
             unlike = now_unlike;
             let routes = known.routes(&self.mesh);
+            reached.note(routes.keys());
             for region in connected {
                 let others = through(&routes, region.as_str());
                 let others = others.into_iter().filter(|name| !known.is_paused(name));
@@ -129,9 +133,9 @@ impl Inner {
     }
 
     /// What this gateway says of itself.
-    fn links(&self, connected: &BTreeSet<Label>) -> Links {
+    fn links(&self, connected: &BTreeSet<Label>, reached: &Reached) -> Links {
         let connected = connected.iter().map(|region| region.as_str().to_owned()).collect();
-        let linked: BTreeSet<String> = self.keys.keys().cloned().collect();
+        let linked: BTreeSet<String> = self.keys.keys().chain(reached.0.keys()).cloned().collect();
         let cut = &linked - &connected;
         Links { connected, cut, carried: self.carried.names.clone() }
     }
@@ -191,6 +195,21 @@ impl Inner {
     fn is_first(&self, region: &Label) -> bool {
         let gateways = self.importer.known.gateways(&self.mesh, region.as_str());
         gateways.first().is_some_and(|gateway| gateway.is_self)
+    }
+}
+
+/// When there last was a way to each region.
+#[derive(Default)]
+struct Reached(BTreeMap<String, Instant>);
+
+impl Reached {
+    fn note<'a>(&mut self, regions: impl Iterator<Item = &'a String>) {
+        self.0.retain(|_, at| at.elapsed() < MISSED_FOR);
+        for region in regions.filter(|region| Label::new(region).is_ok()) {
+            if self.0.len() < PATHS_MAX || self.0.contains_key(region) {
+                self.0.insert(region.clone(), Instant::now());
+            }
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! In: pairs of gateways. Out: frames of a real exporter, which reach a real importer late, or not at all.
 
+use super::operations::Inquired;
 use super::*;
 
 /// What an exporter reads of its peer's log.
@@ -65,6 +66,7 @@ pub(super) struct Link {
     pub(super) said: Option<(Duration, u64)>,
     pub(super) vouches: Option<(u64, Vouch)>,
     pub(super) compares: Compares,
+    pub(super) inquired: Option<Inquired>,
 }
 
 impl Link {
@@ -99,6 +101,7 @@ impl World {
             said,
             vouches,
             compares: Compares::default(),
+            inquired: None,
         });
     }
 
@@ -128,6 +131,7 @@ impl World {
         }
         if exporter_runs && importer_runs && link.exports.is_some() {
             self.compare_values(link);
+            self.inquire(link);
         }
         true
     }
@@ -163,6 +167,7 @@ impl World {
             }
             let Some((_, frame)) = link.pipe.pop_front() else { break };
             self.hear_of_values(link, &frame);
+            self.hear_of_inquiry(link, &frame);
             let into = self.regions[to].importers[importer.0].clone();
             let neighbour = self.neighbour(from, &link.others);
             link.task = Some(Box::pin(async move {
@@ -188,8 +193,20 @@ impl World {
         if is_late && order.cursor().is_none() {
             return; // nothing is said before the log has said where it begins
         }
+        let mut frames = Frames::default();
+        for note in region.notes.iter().filter(|_| is_late) {
+            if let Note::Applied(at, arrival) = note
+                && *at == exporter
+            {
+                let batch = unpacker.unpack(region.sim.node(exporter), arrival, 0, true);
+                exports.say_ahead(&carried, &batch, &mut frames).expect("invariant: it is short");
+            }
+        }
         let has_all = region.has_all();
         let mut source = Reader { region, at: exporter, order, unpacker, is_late, has_all };
+        if let Some(frames) = link.inquired.as_mut().and_then(Inquired::take_frames) {
+            exports.promise(&mut source, frames);
+        }
         let may_say = importer_runs && link.said.is_none() && link.vouches.is_none();
         if may_say && self.draw.chance(self.pace(SAYS)) {
             let said = self.regions[to].importers[importer.0].registry.time().now();
@@ -220,7 +237,6 @@ impl World {
                 link.vouches = None;
             }
         }
-        let mut frames = Frames::default();
         let said = exports.say(&carried, self.now, &mut source, &mut frames);
         assert!(said.is_ok(), "{said:?}");
         let last = link.pipe.back().map_or(self.now, |(at, _)| *at);

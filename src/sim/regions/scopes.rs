@@ -1,13 +1,13 @@
 //! Changes that only some regions are to hear of.
 //!
 //! In: keys that one region writes, and some others cache. Out: a finding where one of these has an old value in the end, or where a region
-//! publishes what is not for it.
+//! applies what is not for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_proto::id::{ClusterName, KeyHasher, Label};
 
-use super::{HUB, Region, World};
+use super::{Region, World};
 use crate::sim::draw::Draw;
 use crate::sim::options::Note;
 use crate::sim::world::{CLUSTER, Sim};
@@ -28,7 +28,8 @@ pub(super) struct Scope {
 
 /// What a region has published that is not for it.
 pub(super) struct Astray {
-    keys: BTreeSet<u64>,
+    /// By hash: whether it may pass through. What is for no other region leaves none.
+    keys: BTreeMap<u64, bool>,
     unpacker: Unpacker,
     found: BTreeSet<u64>,
 }
@@ -39,16 +40,19 @@ fn hasher() -> KeyHasher {
 
 impl Astray {
     pub(super) fn new() -> Self {
-        let (keys, found) = (BTreeSet::new(), BTreeSet::new());
+        let (keys, found) = (BTreeMap::new(), BTreeSet::new());
         Self { keys, unpacker: Unpacker::new(hasher()), found }
     }
 
     pub(super) fn look(&mut self, sim: &Sim, here: &Label, note: &Note) {
         if let Note::Issued(at, arrival) = note {
             let batch = self.unpacker.unpack(sim.node(*at), arrival, 0, true);
-            self.found.extend(batch.hashes.iter().filter(|hash| self.keys.contains(hash)));
-            // So a record crosses fewer links than there are regions.
             for run in &batch.runs {
+                let is_astray = |hash: &&u64| {
+                    self.keys.get(hash).is_some_and(|&may_pass| !(may_pass && run.is_in_transit()))
+                };
+                self.found.extend(batch.hashes[run.records.clone()].iter().filter(is_astray));
+                // So a record crosses fewer links than there are regions.
                 let via = run.via.iter().flat_map(|via| via.iter().map(Label::as_str));
                 let way: Vec<&str> =
                     run.region.as_deref().into_iter().chain(via).chain([here.as_str()]).collect();
@@ -68,7 +72,7 @@ pub(super) fn draw(regions: &mut [Region], draw: &mut Draw) -> Vec<Scope> {
         let to = (0..regions.len()).filter(|&to| to != from && draw.chance(0.5)).collect();
         for (place, region) in regions.iter_mut().enumerate() {
             if place != from && !BTreeSet::contains(&to, &place) {
-                region.astray.keys.insert(hasher.hash(key.as_bytes()).0);
+                region.astray.keys.insert(hasher.hash(key.as_bytes()).0, !to.is_empty());
             }
         }
         scopes.push(Scope { key, from, to, version: 0 });
@@ -106,9 +110,7 @@ impl World {
                 findings.push(format!("{name} has published {found:x?}, which is not for it"));
             }
             for Scope { key, from, to, version } in &self.scopes {
-                // It passes through no region that isn't named.
-                let has_way = !self.is_star || [*from, place].contains(&HUB) || to.contains(&HUB);
-                if place != *from && !(to.contains(&place) && has_way) {
+                if place != *from && !to.contains(&place) {
                     continue;
                 }
                 for &at in &region.names {

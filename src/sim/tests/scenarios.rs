@@ -40,19 +40,19 @@ fn applied(sim: &Sim, at: PeerAt, origin: Origin) -> u64 {
 #[cfg(feature = "regions")]
 #[test]
 fn an_answer_for_an_earlier_process_is_not_taken_by_the_next_one() {
-    use tokio::sync::oneshot;
-    use weft_proto::id::Namespace;
-
-    use crate::coherence::{Ask, Request};
+    use futures_util::FutureExt as _;
 
     let (mut sim, [a, b]) = mesh(1, ["a", "b"]);
     let users = sim.cache::<u32>(a, "users");
     let mut asked = users.questions();
     let mut ask = |sim: &mut Sim, at: PeerAt| {
-        let (answer, answered) = oneshot::channel();
-        let (to, namespace) = (sim.node(a).origin().peer, Namespace::new("users").unwrap());
-        let ask = Ask { to, namespace, question: b"who?".into(), answer };
-        assert!(sim.processes[at.0].registry.token_requests().ask(Request::Ask(ask)));
+        let (to, registry) =
+            (sim.node(a).origin().peer, std::sync::Arc::clone(&sim.processes[at.0].registry));
+        let mut answered =
+            Box::pin(
+                async move { crate::coherence::ask(&registry, to, "users", b"who?".into()).await },
+            );
+        assert_eq!((&mut answered).now_or_never(), None);
         sim.wake(at);
         sim.run_for(SECOND / 10);
         (asked.try_recv().unwrap(), answered)
@@ -61,13 +61,13 @@ fn an_answer_for_an_earlier_process_is_not_taken_by_the_next_one() {
     sim.crash(b);
     let b = sim.start_with(StartOptions { host: Some(1), ..StartOptions::new("b") });
     sim.run_until("they have met again", 10 * SECOND, Sim::agree);
-    let (next, mut answered) = ask(&mut sim, b);
+    let (next, answered) = ask(&mut sim, b);
     for (question, answer) in [(earlier, "Ann"), (next, "Bob")] {
         question.answer(answer.into());
         sim.wake(a);
         sim.run_for(SECOND / 10);
     }
-    assert_eq!(answered.try_recv().unwrap(), b"Bob");
+    assert_eq!(answered.now_or_never().flatten().unwrap(), b"Bob");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 use weft::{
-    Cache, Gateway, GatewayBuilder, Key, KnownRegion, Mesh, MeshBuilder, RecordKind, WatchEvent,
-    WatchFilter,
+    Cache, Gateway, GatewayBuilder, Key, KnownRegion, Mesh, MeshBuilder, RecordKind, Stage,
+    WatchEvent, WatchFilter,
 };
 use weft_proto::limits::LOG_BYTES_MIN;
 
@@ -16,6 +16,7 @@ use super::{SOON, all_see_each_other, eventually, peer, start};
 use crate::agents::{Agent, POLL, wait_until};
 use crate::support::{WEFT, loopback_agent};
 
+mod operations;
 mod values;
 mod ways;
 
@@ -164,44 +165,60 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
     let link = format!("us={}", addr().expect("it listens"));
     let eu = Agent::start(gateway("eu", &link).with("--source-lag", "50ms"));
     // Any peer answers, and not the gateway alone.
-    let other = Agent::start(peer("eu-2", "eu").with("--seed", eu.mesh()));
+    let other =
+        Agent::start(peer("eu-2", "eu").with("--seed", eu.mesh()).with("--scope", "users eu/* ="));
+    let far = Agent::start(peer("us-2", "us").with("--seed", us.mesh()));
     let run = |agent: &Agent, args: &[&str]| {
         let at = agent.http().to_string();
         let run = weft(&[args, &["--agent", &at]].concat());
         (run.status.code(), String::from_utf8(run.stdout).expect("text"))
     };
     wait_until("it knows how far behind the other region is", SOON, || {
-        let (code, list) = run(&other, &["regions", "list"]);
+        let (code, list) = run(&other, &["regions"]);
         let row = list.lines().nth(1).unwrap_or_default().split_whitespace().collect::<Vec<_>>();
         code == Some(0) && matches!(row[..], ["us", "1", behind, "connected"] if behind != "-")
     });
-    assert_eq!(run(&other, &["invalidate", "-n", "users", "ann"]).0, Some(0));
-    let arrived = (Some(0), "us has everything\n".to_owned());
-    assert_eq!(run(&other, &["regions", "wait", "us"]), arrived);
-    assert!(run(&us, &["regions", "pause", "eu"]).1.contains("paused"));
-    wait_until("it is not there, and says so", SOON, || {
-        run(&other, &["regions", "wait", "us", "--timeout", "500ms"]).0 == Some(1)
-    });
-    assert!(run(&us, &["regions", "resume", "eu"]).1.contains("connected"));
-    wait_until("it goes on", SOON, || run(&other, &["regions", "wait", "us"]) == arrived);
-    assert_eq!(run(&other, &["regions", "wait", "ap"]).0, Some(4), "there is no such region");
-    let misspelt = ["invalidate", "-n", "users", "ann", "--only-region", "uss"];
-    assert_eq!(run(&other, &misspelt).0, Some(4), "nor this one");
-    for (namespace, region) in [("orders", "us"), ("users", "uss")] {
-        let args = ["invalidate", "-n", namespace, "7", "--arrived-in", region];
-        assert_eq!(run(&other, &args).0, Some(2), "it would never arrive");
-    }
-    let waits = |timeout| {
-        run(
-            &other,
-            &["invalidate", "-n", "users", "ann", "--arrived-in", "us", "--timeout", timeout],
+    // The exit code, and the words that it prints.
+    let say = |agent, line: &str| {
+        let (code, said) = run(agent, &line.split(' ').collect::<Vec<_>>());
+        format!(
+            "{} {}",
+            code.expect("it ends"),
+            said.split_whitespace().collect::<Vec<_>>().join(" ")
         )
     };
-    assert_eq!(waits("10s"), (Some(0), "1 published; arrived in us\n".to_owned()));
-    assert!(run(&us, &["regions", "pause", "eu"]).1.contains("paused"));
-    wait_until("it has stopped", SOON, || {
-        waits("500ms") == (Some(1), "1 published; not yet in us\n".to_owned())
+    let says = |line, code: &str, words| {
+        let said = say(&other, line);
+        assert!(said.starts_with(code) && said.contains(words), "{line}: {said}");
+    };
+    says("why -n users ann", "0 it goes to these", "us 1");
+    says("why -n users eu/7", "0 it goes to no other", "`users eu/* =`");
+    says("why -n orders 7", "0 it goes to no other", "no live gateway carries");
+    for never in [
+        "op --wait applied --wait-in ap",
+        "invalidate -n users ann --regions uss",
+        "invalidate -n orders 7 --wait applied",
+        "invalidate -n users eu/7 --wait applied",
+    ] {
+        says(never, "4", "");
+    }
+    wait_until("they have met", SOON, || us.alive() == 2);
+    says("invalidate -n users ann --regions us --wait applied", "0 1 published", "us applied -");
+    far.pause();
+    says("op", "0", "us imported us-2");
+    says("op --wait applied", "0", "us applied us-2 (down)");
+    far.resume();
+
+    assert!(say(&us, "link pause eu").contains("paused"));
+    let mut late = String::new();
+    wait_until("it is not there, and says so", SOON, || {
+        late = say(&other, "invalidate -n users ann --wait imported --timeout 500ms");
+        late.starts_with("1 1 published") && late.contains("us exported")
     });
+    assert!(say(&us, "link resume eu").contains("connected"));
+    let id = late.split(' ').find(|word| word.starts_with("w1-")).expect("an id");
+    assert!(say(&eu, &format!("op {id} --wait applied")).starts_with('0'));
+    says("link resync us", "0", "us 1");
     assert_eq!(eu.metric("weft_gateway_links_cut").ok(), Some(0.0));
     drop(us);
     wait_until("alarms have what they ask for", SOON, || {
@@ -231,7 +248,8 @@ async fn a_gateway_that_carries_other_namespaces_is_seen() {
     })
     .await;
     let ours = eu.meshes[0].regions().await.expect("it holds what gateways say");
-    let arrives = ours.arrived_in("us", Duration::from_secs(1)).await;
+    let arrives =
+        ours.wait(Stage::Imported).in_regions(["us"]).timeout(Duration::from_secs(1)).await;
     assert!(arrives.is_err(), "nobody can say so of what only one of them carries");
     assert_eq!(there.status().regions[0].age, None);
 
@@ -351,10 +369,6 @@ async fn who_comes_from_another_region_with_a_token_reads_what_was_written_there
         let found = us.users.get_at_least(key.to_le_bytes(), &token, SOON).await;
         assert_eq!(found, Ok(None), "{key}");
     }
-    // Who has a token can ask any peer, later, whether another region has what it is about.
-    let token = eu.meshes[2].token().await.expect("a token");
-    let other = eu.meshes[1].regions().await.expect("it holds what gateways say");
-    assert_eq!(other.token_arrived_in(&token, "us", SOON).await, Ok(()));
     let own = us.meshes[1].token().await.expect("a token");
     assert_eq!(regions.arrived_here(&own, Duration::ZERO).await.as_ref(), Ok(&own));
 }
@@ -366,7 +380,7 @@ async fn a_region_is_paused_and_goes_on_where_it_was() {
     let (ours, theirs) = (ours.await.expect("held"), theirs.await.expect("held"));
     reaches(&eu, &us, 1).await;
     eu.users.invalidate("ann").await.expect("published");
-    ours.arrived_in("us", SOON).await.expect("it is there");
+    ours.wait(Stage::Imported).in_regions(["us"]).timeout(SOON).await.expect("it is there");
 
     theirs.pause("eu", true).await.expect("held");
     eventually("nobody imports", || !there.status().regions[0].imports).await;
@@ -376,17 +390,23 @@ async fn a_region_is_paused_and_goes_on_where_it_was() {
         assert!(us.users.reserve(name).fill(1));
     }
     eu.users.invalidate("ann").await.expect("published");
-    assert!(ours.arrived_in("us", Duration::from_millis(300)).await.is_err());
+    assert!(
+        ours.wait(Stage::Imported)
+            .in_regions(["us"])
+            .timeout(Duration::from_millis(300))
+            .await
+            .is_err()
+    );
     assert_eq!(us.users.get("ann"), Some(1));
     theirs.pause("eu", false).await.expect("held");
-    ours.arrived_in("us", SOON).await.expect("it is there");
+    ours.wait(Stage::Imported).in_regions(["us"]).timeout(SOON).await.expect("it is there");
     eventually("it is gone", || us.users.get("ann").is_none()).await;
     assert_eq!(us.users.get("kept"), Some(1));
 }
 
 /// A gateway with a link to each of these regions, at these addresses if there are any.
 async fn gateway(mesh: &Mesh, links: &[(&str, Option<SocketAddr>)]) -> Gateway {
-    let gateway = Gateway::builder(mesh).carry(["users"]).listen(ANY_PORT);
+    let gateway = Gateway::builder(mesh).carry(["users", "prices"]).listen(ANY_PORT);
     let link = |gateway: GatewayBuilder, &(other, addr): &(&str, Option<SocketAddr>)| {
         let gateway = gateway.link(other, key());
         addr.into_iter().fold(gateway, |gateway, addr| gateway.dial(other, addr.to_string()))
@@ -445,7 +465,7 @@ async fn has_all(from: &Region, to: &Region) {
 async fn what_one_region_is_meant_to_drop_goes_no_further() {
     const LAG: Duration = Duration::from_millis(500);
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
-    let middle = Gateway::builder(&hub.meshes[0]).carry(["users"]).link("eu", key());
+    let middle = Gateway::builder(&hub.meshes[0]).carry(["users", "prices"]).link("eu", key());
     let middle = middle.link("us", key()).listen(ANY_PORT).source_lag(LAG).start().await;
     let middle = middle.expect("a free port");
     let _eu = gateway(&eu.meshes[0], &[("hub", middle.addr())]).await;

@@ -23,11 +23,12 @@ impl Server {
 }
 
 const JSON: &str = "Content-Type: application/json\r\n";
-const CHANGES: [(&str, &str); 9] = [
+const CHANGES: [(&str, &str); 10] = [
     ("/v1/invalidate", r#"{"namespace": "users", "keys": ["1"]}"#),
     ("/v1/forget", r#"{"peer": "a"}"#),
     ("/v1/regions/pause", r#"{"region": "us", "paused": true}"#),
-    ("/v1/regions/wait", r#"{"region": "us", "timeout_ms": 9}"#),
+    ("/v1/regions/resync", r#"{"region": "us"}"#),
+    ("/v1/operations", "{}"),
     ("/v1/lease", r#"{"namespace": "users", "name": "a", "lifetime_ms": 9}"#),
     ("/v1/publish", r#"{"namespace": "users", "key": "1", "message": "hi"}"#),
     (

@@ -1,9 +1,11 @@
 //! The JSON about other regions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use weft::KnownRegion;
+use weft::{KnownRegion, Operation, Progress, Stage};
+
+use super::SCHEMA;
 
 /// `GET /v1/regions`, and the answer to a pause.
 #[derive(Debug, Serialize, Deserialize)]
@@ -51,18 +53,79 @@ pub(crate) struct PauseRequest {
     pub(crate) paused: bool,
 }
 
-/// `POST /v1/regions/wait`.
+/// `POST /v1/regions/resync`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct WaitRegionRequest {
+pub(crate) struct ResyncRequest {
     pub(crate) region: String,
-    pub(crate) timeout_ms: u64,
+}
+
+/// `GET /v1/why`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct WhyAnswer {
+    pub(crate) schema: u32,
+    /// For people.
+    pub(crate) why: String,
+    /// The rule that matches the key.
+    pub(crate) scope: Option<String>,
+    /// The known regions in which a change of it is applied.
+    pub(crate) regions: Vec<RegionRow>,
+}
+
+/// What is waited for in other regions: see [`weft::Wait`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct WaitRequest {
+    pub(crate) stage: Stage,
+    /// All that the write goes to, if none is named.
+    #[serde(default)]
+    pub(crate) regions: Vec<String>,
+    pub(crate) quorum: Option<usize>,
+    pub(crate) timeout_ms: Option<u64>,
+}
+
+/// `POST /v1/operations`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct OperationRequest {
+    /// Without one: all that the agent has published.
+    pub(crate) id: Option<String>,
+    /// Without it: how things stand.
+    pub(crate) wait: Option<WaitRequest>,
 }
 
 /// The answer to that.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WaitRegionAnswer {
+pub(crate) struct OperationAnswer {
     pub(crate) schema: u32,
-    /// Whether the region has everything that the agent had published before.
-    pub(crate) arrived: bool,
+    pub(crate) id: String,
+    /// Whether it has come far enough in time, where that was waited for.
+    pub(crate) enough: Option<bool>,
+    pub(crate) regions: BTreeMap<String, Progress>,
+}
+
+impl OperationAnswer {
+    pub(crate) fn new(operation: Operation, enough: Option<bool>) -> Self {
+        Self { schema: SCHEMA, id: operation.id.to_string(), enough, regions: operation.regions }
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_late(&self) -> bool {
+        self.enough == Some(false)
+    }
+}
+
+/// `GET /v1/operations`: see [`weft::OperationStats`].
+#[derive(Debug, Serialize)]
+pub(crate) struct OperationsDocument {
+    pub(crate) schema: u32,
+    pub(crate) pending: u64,
+    pub(crate) met: u64,
+    pub(crate) timed_out: u64,
+    pub(crate) failed: u64,
+    pub(crate) abandoned: u64,
+    pub(crate) success_rate: f64,
+    pub(crate) mean_latency_ms: f64,
+    /// Rules of health that are broken.
+    pub(crate) problems: Vec<String>,
 }

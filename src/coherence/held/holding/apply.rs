@@ -174,9 +174,12 @@ impl Holding {
         };
         match self.space.map.put(entry) {
             Ok(replaced) => replaced.into_iter().for_each(|dot| self.seen.note(dot)),
-            // It was written before that one had arrived here, and the other way round.
-            Err(stays) if stays.origin.peer == self.name && stays != stamp && !is_seen => {
-                self.space.conflicts.fetch_add(1, Relaxed);
+            Err(stays) if stays != stamp && !is_seen => {
+                self.space.ignored.fetch_add(1, Relaxed);
+                // It was written before that one had arrived here, and the other way round.
+                if stays.origin.peer == self.name {
+                    self.space.conflicts.fetch_add(1, Relaxed);
+                }
             }
             Err(_) => {}
         }

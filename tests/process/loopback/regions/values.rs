@@ -170,3 +170,25 @@ async fn a_counter_counts_once_also_where_two_regions_have_peers_of_one_name() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_older_write_that_comes_later_is_ignored_and_counted() {
+    let (eu, us) = (region("eu").await, region("us").await);
+    let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
+    let there = carries(&us.meshes[0], "eu").listen(ANY_PORT).start().await.expect("it starts");
+    let addr = there.addr().expect("it listens").to_string();
+    let _here = carries(&eu.meshes[0], "us").dial("us", &addr).start().await.expect("it starts");
+    has_all(&eu, &us).await;
+    let regions = us.meshes[2].regions().await.expect("held");
+    regions.pause("eu", true).await.expect("held");
+    eventually("nobody imports", || !there.status().regions[0].imports).await;
+    eu_carts[2].set("ann", &"older".to_owned()).await.expect("there is room");
+    let written = eu_carts[2].meta("ann").expect("held").expect("it is there").written_at;
+    eventually("it is later", || written.elapsed().is_ok_and(|since| since > POLL)).await;
+    us_carts[2].set("ann", &"newer".to_owned()).await.expect("there is room");
+    regions.pause("eu", false).await.expect("held");
+    has_all(&eu, &us).await;
+    assert_eq!(same(&[&eu_carts, &us_carts]).await, [(b"ann".to_vec(), "newer".to_owned())]);
+    let counts = |held: &Held<String>| (held.state().ignored, held.state().conflicts);
+    assert_eq!([&eu_carts[2], &us_carts[2]].map(counts), [(0, 0), (1, 1)]);
+}

@@ -1,0 +1,117 @@
+//! `POST /v1/operations`: how far a write has come in other regions, now or when it is far enough. `GET /v1/operations`: what became of
+//! all who waited.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::{Query, State};
+use serde::Deserialize;
+use tokio::sync::SemaphorePermit;
+use weft::{ConsistencyToken, HealthRules, OperationError, Wait};
+
+use super::error::ApiError;
+use super::limits::{WAIT_TIMEOUT_MAX, WAITS_MAX};
+use super::regions::{check_targets, regions};
+use super::router::Admin;
+use super::types::{OperationAnswer, OperationRequest, OperationsDocument, SCHEMA, WaitRequest};
+
+impl From<OperationError> for ApiError {
+    fn from(error: OperationError) -> Self {
+        match error {
+            OperationError::TooMany { .. } | OperationError::Publish(_) => {
+                Self::unavailable(error.to_string())
+            }
+            _ => Self::bad_request(error.to_string()),
+        }
+    }
+}
+
+/// A place among the requests that wait, if what is asked can be waited for.
+pub(super) async fn admit<'a>(
+    admin: &'a Admin,
+    asked: &WaitRequest,
+) -> Result<SemaphorePermit<'a>, ApiError> {
+    if asked.timeout_ms.is_some_and(|ms| Duration::from_millis(ms) > WAIT_TIMEOUT_MAX) {
+        let most = WAIT_TIMEOUT_MAX.as_secs();
+        return Err(ApiError::bad_request(format!(
+            "other regions are waited for {most} s at most"
+        )));
+    }
+    check_targets(admin, &asked.regions).await?;
+    let full =
+        |_| ApiError::unavailable(format!("{WAITS_MAX} requests wait for other regions already"));
+    admin.waits.try_acquire().map_err(full)
+}
+
+/// With all that the request says besides the stage.
+pub(super) fn as_asked<'a>(mut wait: Wait<'a>, asked: &WaitRequest) -> Wait<'a> {
+    if !asked.regions.is_empty() {
+        wait = wait.in_regions(&asked.regions);
+    }
+    wait = asked.quorum.into_iter().fold(wait, Wait::quorum);
+    asked.timeout_ms.map(Duration::from_millis).into_iter().fold(wait, Wait::timeout)
+}
+
+/// That the time is up is an answer too.
+pub(super) async fn answer(wait: Wait<'_>) -> Result<OperationAnswer, ApiError> {
+    match wait.await {
+        Ok(operation) => Ok(OperationAnswer::new(operation, Some(true))),
+        Err(OperationError::TimedOut(operation)) => {
+            Ok(OperationAnswer::new(operation, Some(false)))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) async fn follow(
+    State(admin): State<Admin>,
+    request: Result<Json<OperationRequest>, JsonRejection>,
+) -> Result<Json<OperationAnswer>, ApiError> {
+    let Json(OperationRequest { id, wait }) = request?;
+    let regions = regions(&admin).await?;
+    let id: ConsistencyToken = match id {
+        Some(id) => id.parse().map_err(|_| ApiError::bad_request("id is that of no operation"))?,
+        None => regions.id().await?,
+    };
+    let Some(asked) = wait else {
+        return Ok(Json(OperationAnswer::new(regions.status(&id).await?, None)));
+    };
+    let _place = admit(&admin, &asked).await?;
+    answer(as_asked(regions.wait_for(&id, asked.stage), &asked)).await.map(Json)
+}
+
+/// Other limits of health than the usual ones.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RulesQuery {
+    success_rate: Option<f64>,
+    pending: Option<u64>,
+    latency_ms: Option<u64>,
+}
+
+pub(super) async fn stats(
+    State(admin): State<Admin>,
+    query: Result<Query<RulesQuery>, QueryRejection>,
+) -> Result<Json<OperationsDocument>, ApiError> {
+    let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let mut rules = HealthRules::default();
+    rules.success_rate = query.success_rate.unwrap_or(rules.success_rate);
+    rules.pending = query.pending.unwrap_or(rules.pending);
+    rules.latency = query.latency_ms.map_or(rules.latency, Duration::from_millis);
+    if !(0.0..=1.0).contains(&rules.success_rate) {
+        return Err(ApiError::bad_request("success_rate is 0 to 1"));
+    }
+    let stats = regions(&admin).await?.stats();
+    Ok(Json(OperationsDocument {
+        schema: SCHEMA,
+        pending: stats.pending,
+        met: stats.met,
+        timed_out: stats.timed_out,
+        failed: stats.failed,
+        abandoned: stats.abandoned,
+        success_rate: stats.success_rate(),
+        mean_latency_ms: stats.mean_latency().as_secs_f64() * 1e3,
+        problems: stats.problems(&rules),
+    }))
+}

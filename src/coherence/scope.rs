@@ -1,0 +1,201 @@
+//! Scopes: to which other regions the changes of some keys go.
+//!
+//! In: rules by namespace and pattern. Out: the regions that a record names. The writer decides, since only it has the key: others see
+//! a hash.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use thiserror::Error;
+use weft_cache::Pattern;
+use weft_proto::id::{Label, Namespace};
+use weft_proto::limits::TARGETS_MAX;
+use weft_proto::wire::note::Note;
+
+/// A rule that says in which other regions some keys are cached: see [`MeshBuilder::scope`](crate::MeshBuilder::scope).
+///
+/// | text | changes of these keys are dropped here, and |
+/// | --- | --- |
+/// | `users = us ap` | in `us` and `ap` |
+/// | `users eu/* =` | nowhere else |
+/// | `users vip/* = *` | in all regions |
+///
+/// Patterns are those of [`Cache::invalidate_pattern`](crate::Cache::invalidate_pattern).
+#[derive(Clone, Debug)]
+pub struct Scope {
+    text: Box<str>,
+    namespace: Namespace,
+    /// Without one it is about all keys.
+    pattern: Option<Pattern>,
+    /// All, if this is `None`.
+    regions: Option<Arc<[Label]>>,
+}
+
+/// The text is no [`Scope`].
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{text:?} is no scope (NAMESPACE [PATTERN] = [REGION]...): {why}")]
+pub struct InvalidScope {
+    text: String,
+    why: String,
+}
+
+impl Scope {
+    /// The namespace that it is about.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.namespace.as_str()
+    }
+
+    /// The regions that it names; `None` for all.
+    #[must_use]
+    pub fn regions(&self) -> Option<Vec<&str>> {
+        Some(self.regions.as_ref()?.iter().map(Label::as_str).collect())
+    }
+}
+
+impl FromStr for Scope {
+    type Err = InvalidScope;
+
+    fn from_str(text: &str) -> Result<Self, InvalidScope> {
+        let bad = |why: &dyn fmt::Display| InvalidScope { text: text.into(), why: why.to_string() };
+        let (keys, regions) = text.rsplit_once('=').ok_or_else(|| bad(&"it has no ="))?;
+        let keys = keys.trim();
+        let (namespace, pattern) = keys.split_once(' ').unwrap_or((keys, ""));
+        let namespace = Namespace::new(namespace).map_err(|error| bad(&error))?;
+        let pattern = (!pattern.is_empty()).then(|| Pattern::new(pattern.trim().as_bytes()));
+        let pattern = pattern.transpose().map_err(|error| bad(&error))?;
+        let regions = match regions.trim() {
+            "*" => None,
+            names if names.contains([',', '*']) => {
+                return Err(bad(&"write spaces between regions, or one * for all"));
+            }
+            names => {
+                let labels: Result<Arc<[_]>, _> =
+                    names.split_whitespace().map(Label::new).collect();
+                Some(labels.map_err(|error| bad(&error))?)
+            }
+        };
+        if regions.as_ref().is_some_and(|regions| regions.len() > TARGETS_MAX) {
+            return Err(bad(&format_args!("at most {TARGETS_MAX} regions")));
+        }
+        Ok(Self { text: text.into(), namespace, pattern, regions })
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// The scopes of a peer, the most special first.
+#[derive(Debug, Default)]
+pub(crate) struct Scopes(Vec<Scope>);
+
+impl Scopes {
+    pub(crate) fn new(mut scopes: Vec<Scope>) -> Self {
+        scopes.sort_by_key(|scope| Reverse(scope.pattern.as_ref().map(Pattern::rank)));
+        Self(scopes)
+    }
+
+    fn within(&self, namespace: &str) -> impl Iterator<Item = &Scope> {
+        self.0.iter().filter(move |scope| scope.namespace() == namespace)
+    }
+
+    /// The one that decides about a key. None where a comparison takes too long: in doubt a change goes everywhere.
+    pub(crate) fn of(&self, namespace: &str, key: &[u8]) -> Option<&Scope> {
+        for scope in self.within(namespace) {
+            if scope.pattern.as_ref().map_or(Some(true), |pattern| pattern.compare(key))? {
+                return Some(scope);
+            }
+        }
+        None
+    }
+
+    /// The note of a record about these keys, unless its writer has named regions.
+    #[inline]
+    pub(super) fn for_keys<'a>(
+        &self,
+        namespace: &str,
+        keys: impl IntoIterator<Item = &'a [u8]>,
+        note: Option<Arc<Note>>,
+    ) -> Option<Arc<Note>> {
+        if self.0.is_empty() {
+            return note;
+        }
+        noted(note, keys.into_iter().map(|key| self.of(namespace, key)))
+    }
+
+    /// The same for a record that may be about any key.
+    pub(super) fn for_any(&self, namespace: &str, note: Option<Arc<Note>>) -> Option<Arc<Note>> {
+        let of_the_rest = self.within(namespace).find(|scope| scope.pattern.is_none());
+        noted(note, self.within(namespace).map(Some).chain([of_the_rest]))
+    }
+}
+
+/// Names each region that one of these does. A key without a scope is for all.
+fn noted<'a>(
+    mut note: Option<Arc<Note>>,
+    scopes: impl Iterator<Item = Option<&'a Scope>>,
+) -> Option<Arc<Note>> {
+    let mut all = BTreeSet::new();
+    for scope in scopes {
+        let Some(regions) = scope.and_then(|scope| scope.regions.as_deref()) else { return note };
+        all.extend(regions);
+    }
+    if all.len() <= TARGETS_MAX {
+        let note = Arc::make_mut(note.get_or_insert_default());
+        note.regions.get_or_insert_with(|| all.into_iter().cloned().collect());
+    }
+    note
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn scopes(texts: &[&str]) -> Scopes {
+        Scopes::new(texts.iter().map(|text| text.parse().unwrap()).collect())
+    }
+
+    fn named(note: Option<Arc<Note>>) -> Option<String> {
+        Some(note?.regions.as_ref()?.iter().map(Label::as_str).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn the_most_special_scope_decides_and_a_group_goes_wherever_one_of_its_keys_does() {
+        let all = scopes(&["users=us", "users eu/* =", "users eu/vip/* = *", "users a=b = ap"]);
+        for (keys, expected) in [
+            ("ann", Some("us")),
+            ("eu/ann", Some("")),
+            ("eu/vip/ann", None),
+            ("ann a=b eu/ann", Some("ap us")),
+            ("ann eu/vip/ann", None),
+        ] {
+            let note = all.for_keys("users", keys.split(' ').map(str::as_bytes), None);
+            assert_eq!(named(note).as_deref(), expected, "{keys}");
+        }
+        assert_eq!(all.for_keys("prices", [&b"ann"[..]], None), None);
+        let own = Some(Arc::new(Note { regions: Some([].into()), ..Note::default() }));
+        assert_eq!(all.for_keys("users", [&b"ann"[..]], own.clone()), own);
+    }
+
+    #[test]
+    fn a_tag_goes_wherever_any_key_may() {
+        let to = |texts| named(scopes(texts).for_any("users", None));
+        assert_eq!(to(&["users = us", "users ap/* = ap"]).as_deref(), Some("ap us"));
+        assert_eq!(to(&["users ap/* = ap"]), None);
+        assert_eq!(to(&["prices ="]), None);
+    }
+
+    #[test]
+    fn what_is_no_scope_is_refused() {
+        let many = format!("users ={}", " us".repeat(TARGETS_MAX + 1));
+        for text in ["users", "= us", "users * = us", "users = us,ap", "users = us *", &many] {
+            assert!(text.parse::<Scope>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Coherence states follow what happens to a key, by the table of transitions.
+
+use futures_util::FutureExt as _;
+use proptest::prelude::*;
+use tokio::sync::oneshot;
+
+use super::*;
+use CoherenceState::{Degraded, Exclusive, Invalid, Pending, Shared, Syncing};
+
+/// The states of a key after each event: `f` fills, `i` invalidates, `s` does so softly, `l` begins a load, `e` ends the oldest one, and
+/// `x` has it fail.
+fn states(key: &'static str, events: &str) -> Vec<CoherenceState> {
+    let builder = Bench::standalone().builder::<u8>("users").stale_while_revalidate(true);
+    let cache = builder.policy("own", Policy::new().local()).build().unwrap();
+    let mut loads = Vec::new();
+    let after = |event| {
+        match event {
+            'f' => drop(cache.reserve(key).fill(1)),
+            'i' => cache.invalidate(key).try_now().unwrap(),
+            's' => cache.invalidate(key).soft().try_now().unwrap(),
+            'l' => {
+                let (source, value) = oneshot::channel();
+                let mut load = Box::pin(cache.get_or_load(key, || value));
+                if (&mut load).now_or_never().is_none() {
+                    loads.push((source, load));
+                }
+            }
+            _ if loads.is_empty() => {}
+            _ => {
+                let (source, load) = loads.remove(0);
+                (event == 'e').then(move || source.send(2));
+                load.now_or_never();
+            }
+        }
+        let state = cache.state(key);
+        assert_eq!(state.can_read(), cache.get(key).is_some());
+        state
+    };
+    events.chars().map(after).collect()
+}
+
+#[test]
+fn a_key_passes_through_each_state() {
+    assert_eq!(states("ann", "leslxi"), [Pending, Shared, Degraded, Syncing, Degraded, Invalid]);
+    assert_eq!(states("own", "fi"), [Exclusive, Invalid]);
+}
+
+#[test]
+fn a_look_at_the_state_is_no_read() {
+    let cache = Bench::standalone().cache::<u8>("users");
+    assert!(cache.reserve("ann").fill(1));
+    for key in ["ann", "ann", "ann", "bob"] {
+        let _ = (cache.get(key), cache.state("cat"));
+    }
+    assert_eq!(cache.stats().hit_rate().to_string(), "0.75");
+}
+
+proptest! {
+    #[test]
+    fn no_history_leaves_the_table(is_own: bool, events in "i[fislex]{0,40}") {
+        for pair in states(if is_own { "own" } else { "ann" }, &events).windows(2) {
+            prop_assert!(pair[0].may_become(pair[1]), "{pair:?}");
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! How an inquiry follows a write from gateway to gateway.
+//!
+//! In: inquiries of peers here, and of other regions. Out: the same on each link that carries the writer's records on, behind them; and
+//! in the region that is asked, the answer. Each region has those records by one way, so one copy of an inquiry arrives.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use weft_proto::id::PeerName;
+use weft_proto::limits::TARGETS_MAX;
+
+use super::answers::PATIENCE_MAX;
+use super::connection::Connection;
+use super::{Inner, Session};
+use crate::coherence::ConsistencyToken;
+use crate::region::frame::{Frame, Frames};
+use crate::region::progress::{Inquiry, NAMED_MAX, Progress, Stage, first};
+use crate::view::{Member, MemberState};
+
+/// Members that come and go show at once anyway.
+const MEMBERS_AGE: Duration = Duration::from_millis(100);
+
+impl Inner {
+    /// Sends an inquiry after all that a token of this region is about, and returns its answer.
+    pub(super) async fn send_on(
+        &self,
+        token: &ConsistencyToken,
+        mut inquiry: Inquiry,
+    ) -> Option<Progress> {
+        let connections = self.ways_on(&inquiry);
+        if connections.is_empty() {
+            return None;
+        }
+        self.reach(token).await?;
+        inquiry.passed.push(self.region.to_string());
+        let ask = |connection: Arc<Connection>| {
+            let (number, carries) = (self.last_awaited.fetch_add(1, Relaxed), self.carried.print());
+            let frame = Frame::Tell { number, carries, inquiry: inquiry.clone() };
+            async move {
+                let told = connection.wait_for(number);
+                connection.promise(&frame).ok()?;
+                told.await.ok()?
+            }
+        };
+        first(connections.into_iter().map(ask).collect()).await
+    }
+
+    /// The connections by which the records that it is about may get to its region.
+    fn ways_on(&self, inquiry: &Inquiry) -> Vec<Arc<Connection>> {
+        let Inquiry { passed, region, .. } = inquiry;
+        // Regions that are connected take no detour.
+        let is_direct = passed.is_empty() && {
+            let gateways = self.importer.known.gateways(&self.mesh, region);
+            gateways.iter().any(|gateway| gateway.links.connected.contains(region))
+        };
+        let leads_on = |session: &&Session| {
+            let next = session.region.as_str();
+            session.connection.exports(passed.first().map(String::as_str))
+                && !passed.iter().any(|passed| passed == next)
+                && (next == region || !is_direct)
+        };
+        let sessions = self.sessions();
+        sessions.values().filter(leads_on).map(|session| Arc::clone(&session.connection)).collect()
+    }
+
+    /// Answers an inquiry of another region; all that came before it is taken in.
+    pub(super) async fn tell(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        number: u64,
+        inquiry: Option<Inquiry>,
+    ) -> io::Result<()> {
+        let progress = match inquiry {
+            Some(inquiry) => self.progress(inquiry).await,
+            None => None,
+        };
+        connection.send(&Frames::one(&Frame::Told { number, progress })?).await
+    }
+
+    async fn progress(&self, mut inquiry: Inquiry) -> Option<Progress> {
+        // While it waits in the queue, it could be lost with this gateway.
+        let token = self.importer.number_all().await.ok()?;
+        if inquiry.region != self.region.as_str() {
+            (1..=TARGETS_MAX).contains(&inquiry.passed.len()).then_some(())?;
+            inquiry.patience = inquiry.patience.min(PATIENCE_MAX);
+            return self.regions().pass_on(&token, inquiry).await;
+        }
+        if inquiry.stage < Stage::Applied {
+            return Some(Progress::at(Stage::Imported));
+        }
+        self.mesh.refresh_older(MEMBERS_AGE).await;
+        // One that is yet to meet its region knows nobody to ask.
+        if self.mesh.horizon().age.is_none() {
+            return Some(Progress::at(Stage::Imported));
+        }
+        let members = self.mesh.members();
+        let id = |member: &Member| PeerName::new(&member.name).ok().map(|name| name.id());
+        let is_live =
+            |one: &&Member| matches!(one.state, MemberState::Alive | MemberState::Suspect);
+        let live = members.iter().filter(is_live).filter_map(id).collect();
+        let late = self.importer.laggards(live).await.ok()?;
+        let names = |is_so: &dyn Fn(&&Member) -> bool| {
+            members.iter().filter(is_so).take(NAMED_MAX).map(|one| one.name.clone()).collect()
+        };
+        Some(Progress {
+            stage: if late.is_empty() { Stage::Applied } else { Stage::Imported },
+            laggards: names(&|one| id(one).is_some_and(|id| late.contains(&id))),
+            down: names(&|one| one.state == MemberState::Down),
+        })
+    }
+}

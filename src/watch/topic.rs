@@ -1,0 +1,71 @@
+//! Topics: records by what they do, where they are from, and their namespace.
+
+use thiserror::Error;
+use weft_proto::wire::record::RecordKind;
+
+const INVALIDATION: &str = "invalidation";
+const REPLICATION: &str = "replication";
+const MESSAGE: &str = "message";
+
+/// The text is no pattern of topics.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error(
+    "{0:?} is no topic: write invalidation, replication or message, a region and a namespace, with dots between them; * is any word, and # the rest"
+)]
+pub struct InvalidTopic(String);
+
+/// The words that are wanted: see [`WatchFilter::topic`](super::WatchFilter::topic).
+#[derive(Clone, Debug)]
+pub(super) struct Topic(Vec<String>);
+
+impl Topic {
+    pub(super) fn new(text: &str) -> Result<Self, InvalidTopic> {
+        let words: Vec<&str> = text.split('.').collect();
+        let is_whole = match words.iter().position(|&word| word == "#") {
+            Some(at) => at + 1 == words.len(),
+            None => words.len() >= 3,
+        };
+        if !is_whole || ![INVALIDATION, REPLICATION, MESSAGE, "*", "#"].contains(&words[0]) {
+            return Err(InvalidTopic(text.to_owned()));
+        }
+        Ok(Self(words.into_iter().map(Into::into).collect()))
+    }
+
+    pub(super) fn matches(&self, kind: RecordKind, region: &str, namespace: &str) -> bool {
+        let does = match kind {
+            RecordKind::Value | RecordKind::Push => REPLICATION,
+            RecordKind::Message => MESSAGE,
+            _ => INVALIDATION,
+        };
+        let mut words = [does, region, namespace].into_iter().flat_map(|part| part.split('.'));
+        for wanted in &self.0 {
+            if wanted == "#" {
+                return true;
+            }
+            if !words.next().is_some_and(|word| wanted == "*" || wanted == word) {
+                return false;
+            }
+        }
+        words.next().is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_is_one_word_and_a_hash_the_rest() {
+        let matches =
+            |text| Topic::new(text).map(|it| it.matches(RecordKind::Tag, "eu", "shop.users"));
+        for text in ["#", "invalidation.#", "*.eu.shop.*", "invalidation.eu.shop.users.#"] {
+            assert_eq!(matches(text), Ok(true), "{text}");
+        }
+        for text in ["replication.#", "*.us.#", "*.*.*", "*.*.*.*.*"] {
+            assert_eq!(matches(text), Ok(false), "{text}");
+        }
+        for text in ["", "*.eu", "#.users", "users.#"] {
+            assert!(matches(text).is_err(), "{text}");
+        }
+    }
+}

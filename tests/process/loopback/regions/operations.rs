@@ -1,0 +1,164 @@
+//! Writes for some regions, and callers who wait until they are there.
+
+use futures_util::FutureExt as _;
+use weft::{OperationError, Priority, Raw, Regions, Versioned};
+
+use super::*;
+
+/// For what is not to happen.
+const SHORT: Duration = Duration::from_millis(300);
+
+/// `eu`, `hub` and `us` in a row. In the hub one gateway has the link with each.
+async fn chain(eu: Region) -> ([Region; 3], Vec<Gateway>, Regions) {
+    let (hub, us) = tokio::join!(region("hub"), region("us"));
+    let west = gateway(&hub.meshes[0], &[("eu", None)]).await;
+    let east = gateway(&hub.meshes[1], &[("us", None)]).await;
+    let first = gateway(&eu.meshes[0], &[("hub", west.addr())]).await;
+    let last = gateway(&us.meshes[0], &[("hub", east.addr())]).await;
+    comes_via(&eu, "us", "hub").await;
+    comes_via(&us, "eu", "hub").await;
+    let regions = eu.meshes[2].regions().await.expect("held");
+    regions.wait(Stage::Applied).await.expect("what is dropped at first is dropped");
+    ([eu, hub, us], vec![first, west, east, last], regions)
+}
+
+#[tokio::test]
+async fn a_writer_waits_for_all_regions_or_a_quorum_and_any_peer_can_ask_later() {
+    let ([eu, hub, us], mut gateways, regions) = chain(region("eu").await).await;
+    let write = || eu.users.invalidate("ann").wait(&regions, Stage::Applied);
+    for _ in 0..50 {
+        assert!(hub.users.reserve("ann").fill(1) && us.users.reserve("ann").fill(1));
+        assert_eq!(write().await.expect("in time").to_string(), "hub applied, us applied");
+        assert_eq!([&hub, &us].map(|region| region.users.get("ann")), [None; 2]);
+    }
+
+    drop(gateways.pop());
+    knows(&eu, "us", |known| known.via.is_none()).await;
+    assert!(us.users.reserve("ann").fill(1));
+    let id = write().quorum(1).await.expect("the hub has it").id;
+    let late = write().timeout(SHORT).await;
+    assert!(matches!(late, Err(OperationError::TimedOut(_))), "{late:?}");
+    let other = eu.meshes[1].regions().await.expect("held");
+    assert_eq!(other.status(&id).await.expect("ours").to_string(), "hub applied, us exported");
+
+    // No gateway on its way is the one that was there.
+    gateways.clear();
+    let middle = gateway(&hub.meshes[2], &[("eu", None), ("us", None)]).await;
+    let _first = gateway(&eu.meshes[1], &[("hub", middle.addr())]).await;
+    let _last = gateway(&us.meshes[1], &[("hub", middle.addr())]).await;
+    other.wait_for(&id, Stage::Applied).in_regions(["us"]).await.expect("it goes on");
+    assert_eq!(us.users.get("ann"), None);
+    let theirs = us.meshes[2].regions().await.expect("held");
+    assert_eq!(theirs.status(&id).await, Err(OperationError::Foreign("eu".into())));
+    let stats = regions.stats();
+    assert_eq!((stats.met, stats.timed_out, stats.pending), (52, 1, 0));
+}
+
+#[tokio::test]
+async fn what_can_t_be_waited_for_is_refused_before_it_is_published() {
+    use OperationError::{NotCarried, NotSentTo, TooFewRegions, TooMany, ZeroTimeout};
+    let ((eu, _here), (us, _there)) = two_linked().await;
+    let regions = eu.meshes[2].regions().await.expect("held");
+    knows(&eu, "us", |known| known.age.is_some()).await;
+    reaches(&us, &eu, 1).await;
+    assert!(eu.users.reserve("ann").fill(1));
+    let (ann, stage) = (|| eu.users.invalidate("ann"), Stage::Applied);
+    for (wait, error) in [
+        (eu.local.invalidate("ann").wait(&regions, stage), NotCarried("local".into())),
+        (ann().wait(&regions, stage).timeout(Duration::ZERO), ZeroTimeout),
+        (ann().wait(&regions, stage).quorum(2), TooFewRegions { wanted: 2, known: 1 }),
+        (ann().only_peers(["eu-0"]).wait(&regions, stage), TooFewRegions { wanted: 1, known: 0 }),
+        (
+            ann().only_regions(["ap"]).wait(&regions, stage).in_regions(["us"]),
+            NotSentTo("us".into()),
+        ),
+    ] {
+        assert_eq!(wait.await, Err(error));
+    }
+    let never = |_| regions.wait(stage).in_regions(["mars"]).into_future();
+    let mut waiting: Vec<_> = (0..1_024).map(never).collect();
+    assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
+    assert_eq!(ann().wait(&regions, stage).await, Err(TooMany { max: 1_024 }));
+    assert_eq!(eu.users.get("ann"), Some(1));
+    drop(waiting);
+    let stats = regions.stats();
+    assert_eq!((stats.failed, stats.abandoned, stats.pending), (6, 1_024, 0));
+}
+
+#[tokio::test]
+async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there() {
+    let scopes = ["users us/* = us", "users eu/* = eu", "prices us/* = us", "prices = hub"];
+    let scopes = scopes.map(|text| text.parse::<weft::Scope>().expect("a scope"));
+    let eu = region_of("eu", |peer| scopes.iter().cloned().fold(peer, MeshBuilder::scope)).await;
+    let ([eu, hub, us], gateways, regions) = chain(eu).await;
+    let at_gateway = hub.meshes[0].cache::<u64>("users").expect("a cache");
+    let (caches, keys) =
+        ([&at_gateway, &hub.users, &us.users], ["us/1", "us/2", "us/3", "eu/1", "any"]);
+    assert!(caches.iter().all(|cache| keys.iter().all(|key| cache.reserve(key).fill(1))));
+    let topic = WatchFilter::all().topic("invalidation.eu.#").expect("a topic");
+    let mut watch = hub.meshes[2].watch(topic).await;
+    hub.local.invalidate("of another topic").await.expect("published");
+
+    let exported = gateways[0].status().exported;
+    eu.users.invalidate("us/1").await.expect("published");
+    drop(eu.users.begin_write("us/2").await.expect("there is room"));
+    drop(eu.users.begin_write_all(["us/3", "us/4"]).await.expect("there is room"));
+    eu.users.invalidate("eu/1").await.expect("published");
+    eu.users
+        .invalidate("any")
+        .reason("last")
+        .wait(&regions, Stage::Applied)
+        .await
+        .expect("in time");
+    let left = caches.map(|cache| keys.map(|key| cache.get(key).unwrap_or(0)));
+    assert_eq!(left, [[1, 1, 1, 1, 0], [1, 1, 1, 1, 0], [0, 0, 0, 1, 0]]);
+    assert_eq!(gateways[0].status().exported - exported, 5, "all but one have left");
+    let Some(WatchEvent::Applied(told)) = watch.next().await else { panic!("a record") };
+    assert_eq!((told.reason.as_deref(), told.region.as_deref()), (Some("last"), Some("eu")));
+
+    // A value goes to a region that is named, and passes through no other.
+    let [eu, hub, us] = [&eu, &hub, &us].map(|region| {
+        let prices = region.meshes[2].cache_builder("prices").push(Raw).build().expect("a cache");
+        assert!(["us/7", "7"].iter().all(|key| prices.reserve(key).fill(Versioned::new(1, 1_u64))));
+        prices
+    });
+    for key in ["us/7", "7"] {
+        let _ = eu.begin_write(key).await.expect("there is room").insert(Versioned::new(2, 2));
+    }
+    regions.wait(Stage::Applied).await.expect("in time");
+    eventually("it is pushed", || hub.get("7") == Some(Versioned::new(2, 2))).await;
+    let found = [hub.get("us/7"), us.get("us/7"), us.get("7")];
+    assert_eq!(found.map(|price| price.map(|price| price.value)), [Some(1), None, Some(1)]);
+}
+
+#[tokio::test]
+async fn a_high_priority_overtakes_what_a_link_has_yet_to_carry() {
+    const BEHIND: u64 = 1_000_000;
+    let ((eu, _here), (us, there)) = two_linked().await;
+    let theirs = us.meshes[2].regions().await.expect("held");
+    has_all(&eu, &us).await;
+    theirs.pause("eu", true).await.expect("held");
+    eventually("nobody imports", || !there.status().regions[0].imports).await;
+    assert!(us.users.reserve("price").fill(1) && us.users.reserve("stock").fill(1));
+    eu.users.invalidate_keys((0..BEHIND).map(u64::to_le_bytes)).await.expect("published");
+    eu.users.invalidate("stock").acked(2).await.expect("the gateway has all");
+
+    theirs.pause("eu", false).await.expect("held");
+    eventually("it catches up", || there.status().imported > 0).await;
+    eu.users.invalidate("price").priority(Priority::High).await.expect("published");
+    eventually("the price is dropped", || us.users.get("price").is_none()).await;
+    assert_eq!(us.users.get("stock"), Some(1));
+}
+
+#[tokio::test]
+async fn a_resync_drops_what_is_carried_in_one_region() {
+    let ([eu, hub, us], _gateways, regions) = chain(region("eu").await).await;
+    reaches(&us, &eu, 1).await;
+    assert!(
+        [&eu.users, &hub.users, &hub.local, &us.users].iter().all(|one| one.reserve("k").fill(1))
+    );
+    hub.meshes[2].regions().await.expect("held").resync("eu", SOON).await.expect("it imports");
+    regions.wait(Stage::Applied).await.expect("in time");
+    let left = [&eu.users, &hub.users, &hub.local, &us.users].map(|cache| cache.get("k"));
+    assert_eq!(left, [Some(1), None, Some(1), Some(1)]);
+}
