@@ -33,7 +33,8 @@ if [ ! -f "$profile" ]; then
   rm -rf "$counts"
   # Threads would fight over the counters.
   "$sim" --seeds 60 --from 1 --threads 1 > /dev/null
-  "$sim" regions --brief --seeds 60 --from 1 --threads 1 > /dev/null
+  "$sim" regions --small --seeds 60 --from 1 --threads 1 > /dev/null
+  "$sim" regions --seeds 6 --from 1 --threads 1 > /dev/null
   llvm-profdata merge --output "$profile" "$counts"
 fi
 build "-Cprofile-use=$profile"

@@ -152,7 +152,8 @@ again() { target/release/weft-sim --seeds 60 --from 500 --output json; }
 first=$(again)
 [ "$first" = "$(again)" ] || { echo "seeds 500 to 559 came out differently the second time" >&2; exit 1; }
 # Two to four regions, whose gateways and links end at any moment.
-target/release/weft-sim regions --seeds 200 --from 1
+target/release/weft-sim regions --seeds 100 --from 1
+target/release/weft-sim regions --small --seeds 500 --from 1
 # Each mechanism that is switched off must be missed.
 target/release/weft-sim plants
 # What a mesh costs: exit 1 when the tree reaches too few, or sends too much.

@@ -10,7 +10,7 @@ use crate::output::{self, BROKEN};
 
 /// Seeds within which each is found, of random runs and of regions.
 const SEEDS: u64 = 32;
-const REGION_SEEDS: u64 = 400;
+const REGION_SEEDS: u64 = 1_000;
 
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let first = |seeds| SeedArgs { seeds, from: Some(0), minutes: None, threads: None }.seeds(true);
@@ -26,7 +26,7 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     }
     for (name, planted) in regions::PLANTS {
         let is_found = !first(REGION_SEEDS)?
-            .play(|seed| regions::play(seed, planted, regions::Ending::Brief).is_empty());
+            .play(|seed| regions::play(seed, planted, regions::Size::Small).is_empty());
         report(name, REGION_SEEDS, is_found)?;
     }
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })

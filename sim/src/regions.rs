@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
 use weft::sim::campaign::FailedSeed;
-use weft::sim::regions::{Ending, PLANTS, Planted, play};
+use weft::sim::regions::{PLANTS, Planted, Size, play};
 
 use crate::output::{self, BROKEN};
 use crate::{SeedArgs, complain};
@@ -16,9 +16,9 @@ use crate::{SeedArgs, complain};
 pub(crate) struct RegionsArgs {
     #[command(flatten)]
     runs: SeedArgs,
-    /// End each run as soon as all is well again
+    /// Short runs of small regions, in which no packet is lost
     #[arg(long)]
-    brief: bool,
+    small: bool,
     /// Switch off one mechanism in all gateways, to see that it is noticed
     #[arg(long, value_name = "MECHANISM", value_parser = plant)]
     plant: Option<(&'static str, Planted)>,
@@ -34,7 +34,7 @@ pub(crate) fn run(args: &RegionsArgs) -> anyhow::Result<ExitCode> {
     let (name, planted) = args.plant.unwrap_or_default();
     let (played, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     seeds.play(|seed| {
-        let findings = play(seed, planted, if args.brief { Ending::Brief } else { Ending::Full });
+        let findings = play(seed, planted, if args.small { Size::Small } else { Size::Whole });
         played.fetch_add(1, Relaxed);
         let is_well = findings.is_empty();
         if !is_well {
@@ -46,8 +46,8 @@ pub(crate) fn run(args: &RegionsArgs) -> anyhow::Result<ExitCode> {
     let mut failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     failed.sort_by_key(|failed| failed.seed);
     let options = if name.is_empty() { String::new() } else { format!(" --plant {name}") };
-    complain(&failed, "regions ", &options);
+    complain(&failed, if args.small { "regions --small " } else { "regions " }, &options);
     let played = played.into_inner();
-    output::write(&format!("{played} runs of two to four regions, {} failed\n", failed.len()))?;
+    output::write(&format!("{played} runs of regions, {} failed\n", failed.len()))?;
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
 }

@@ -165,6 +165,7 @@ struct World {
     writes: Vec<Write>,
     questions: Vec<Question>,
     findings: Vec<String>,
+    size: Size,
     is_calm: bool,
     rates: Rates,
     /// Only the hub has links with others.
@@ -314,18 +315,24 @@ impl Region {
 }
 
 impl World {
-    fn new(seed: u64, planted: Planted) -> Self {
+    fn new(seed: u64, planted: Planted, size: Size) -> Self {
         let mut draw = Draw::new(seed);
         let log_age = draw.chance(0.4).then(|| draw.time(LOG_AGES));
         let life = Life { log_age, is_strict: draw.chance(0.5), planted };
-        let count = 2 + draw.below(REGIONS_MAX - 1);
+        let is_small = size == Size::Small;
+        let count = 2 + draw.below(if is_small { 2 } else { REGIONS_MAX - 1 });
         let region = |name: &&str| {
+            if is_small {
+                let mut region = Region::new(name, (1 + draw.below(2), 3), life, &mut draw);
+                region.sim.mend();
+                return region;
+            }
             let gateways = draw.within(GATEWAYS);
             let peers = draw.within(PEERS).max(gateways + 1);
             // Truncation: a handful.
             Region::new(name, (gateways as usize, peers as usize), life, &mut draw)
         };
-        Self::of(NAMES[..count].iter().map(region).collect(), life, draw)
+        Self { size, ..Self::of(NAMES[..count].iter().map(region).collect(), life, draw) }
     }
 
     fn of(mut regions: Vec<Region>, life: Life, mut draw: Draw) -> Self {
@@ -336,6 +343,7 @@ impl World {
             writes: Vec::new(),
             questions: Vec::new(),
             findings: Vec::new(),
+            size: Size::Whole,
             is_calm: false,
             rates: Rates::new(life.is_strict, &mut draw),
             is_star: draw.chance(0.5),
@@ -414,6 +422,15 @@ impl World {
         ways
     }
 
+    /// Begins those of them that are not there.
+    fn link_all(&mut self) {
+        for (from, to, others) in self.ways() {
+            if !self.links.iter().any(|link| (link.from.0, link.to.0) == (from, to)) {
+                self.begin(from, to, others);
+            }
+        }
+    }
+
     /// All regions but these two.
     fn others(&self, one: usize, other: usize) -> impl Iterator<Item = usize> + use<> {
         (0..self.regions.len()).filter(move |region| ![one, other].contains(region))
@@ -460,24 +477,29 @@ impl World {
     }
 }
 
-/// For how long a run goes on when all is mended.
+/// How much a run has in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// Until all that is lost must be given up, and the dead are forgotten.
-    Full,
-    /// Until all is well for the first time. What goes wrong after that is not seen, but many more runs fit into an hour.
-    Brief,
+pub enum Size {
+    /// Everything. It goes on until all that is lost must be given up, and the dead are forgotten.
+    Whole,
+    /// Gateways and links alone: two or three regions of three peers, which lose no packets, and no long values. They are linked from the
+    /// start, and it ends as soon as all is well again. Many times as many fit into an hour.
+    Small,
 }
 
 /// Plays some regions, and returns what was wrong in the end.
 #[must_use]
-pub fn play(seed: u64, planted: Planted, ending: Ending) -> Vec<String> {
-    caught(|| run(seed, planted, ending)).unwrap_or_else(|finding| vec![finding])
+pub fn play(seed: u64, planted: Planted, size: Size) -> Vec<String> {
+    caught(|| run(seed, planted, size)).unwrap_or_else(|finding| vec![finding])
 }
 
-fn run(seed: u64, planted: Planted, ending: Ending) -> Vec<String> {
-    let mut world = World::new(seed, planted);
-    let end = world.now + LOAD;
+fn run(seed: u64, planted: Planted, size: Size) -> Vec<String> {
+    let mut world = World::new(seed, planted, size);
+    let mut end = world.now + LOAD;
+    if size == Size::Small {
+        world.link_all();
+        end = world.now + LOAD / 2;
+    }
     while world.now < end {
         world.tick(TICK);
         world.apply_load();
@@ -490,7 +512,7 @@ fn run(seed: u64, planted: Planted, ending: Ending) -> Vec<String> {
     world.mend();
     let (mended, mut judged) = (world.now, world.now);
     while world.now < mended + HEAL {
-        if ending == Ending::Brief && world.now >= judged + JUDGE_EVERY {
+        if size == Size::Small && world.now >= judged + JUDGE_EVERY {
             judged = world.now;
             if world.judge(mended).is_empty() {
                 return Vec::new();
@@ -500,11 +522,7 @@ fn run(seed: u64, planted: Planted, ending: Ending) -> Vec<String> {
         world.end_writes();
         world.carry();
         world.ask();
-        for (from, to, others) in world.ways() {
-            if !world.links.iter().any(|link| (link.from.0, link.to.0) == (from, to)) {
-                world.begin(from, to, others);
-            }
-        }
+        world.link_all();
     }
     world.judge(world.now.saturating_sub(BEHIND_MAX))
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::{DELAYS, Link, World};
+use super::{DELAYS, Link, Size, World};
 use crate::coherence::{HeldError, Publisher, Registry, answer};
 use crate::region::{Compared, OtherSide, lacks_values};
 use crate::sim::draw::Draw;
@@ -117,7 +117,7 @@ impl World {
             let deletes = is_deletable(number) && saw.is_some() && self.draw.chance(DELETIONS);
             let now = (!deletes).then_some(self.changes.len() as u64);
             let mut bytes = now.unwrap_or_default().to_le_bytes().to_vec();
-            if self.draw.chance(LONG) {
+            if self.size == Size::Whole && self.draw.chance(LONG) {
                 bytes.resize(LONG_BYTES, 0);
             }
             let held = self.regions[region].carts[at.0].clone();
