@@ -330,26 +330,24 @@ impl<K: AsRef<[u8]>> Invalidate<'_, K> {
         }
     }
 
-    /// The regions that any of it goes to, where its namespace is carried; `None` for all.
-    pub(crate) fn regions(&self) -> Option<std::collections::BTreeSet<String>> {
-        let (scopes, note) = (&self.target.registry.scopes, self.options.note.clone());
-        let keys = match &self.what {
-            What::Key(key) => std::slice::from_ref(key),
-            What::Keys(_, keys) => keys,
-            What::Broad(..) => &[],
+    /// The regions that its parts go to, where its namespace is carried; `None` for all.
+    pub(crate) fn regions(&self) -> std::collections::BTreeSet<Option<Arc<[Label]>>> {
+        let Self { target, what, options } = self;
+        let of = |key: Option<&K>| {
+            let key = key.map(AsRef::as_ref);
+            let stays = target.within(|space, cache| {
+                Ok(space.is_local
+                    || cache.zip(key).is_some_and(|(cache, key)| !cache.publishes(key)))
+            });
+            let note = options.scoped(target, self.namespace(), key);
+            let is_for_some = note.as_ref().is_some_and(|note| note.targets.is_some());
+            if stays == Ok(true) || is_for_some { Some([].into()) } else { note?.regions.clone() }
         };
-        let stays = self.target.within(|space, cache| {
-            let stays = |key: &K| cache.is_some_and(|cache| !cache.publishes(key.as_ref()));
-            Ok(space.is_local || !keys.is_empty() && keys.iter().all(stays))
-        });
-        if stays == Ok(true) || note.as_ref().is_some_and(|note| note.targets.is_some()) {
-            return Some([].into());
+        match what {
+            What::Key(key) => [of(Some(key))].into(),
+            What::Keys(_, keys) => keys.iter().map(Some).map(of).collect(),
+            What::Broad(..) => [of(None)].into(),
         }
-        let note = match keys {
-            [] => scopes.for_any(self.namespace(), note),
-            keys => scopes.for_keys(self.namespace(), keys.iter().map(AsRef::as_ref), note),
-        };
-        Some(note?.regions.as_ref()?.iter().map(ToString::to_string).collect())
     }
 }
 
@@ -444,10 +442,21 @@ impl Options {
         }
     }
 
+    /// The note of a record about a key, or about any.
+    #[inline]
+    fn scoped(
+        &self,
+        target: &Target<'_>,
+        namespace: &str,
+        key: Option<&[u8]>,
+    ) -> Option<Arc<Note>> {
+        target.registry.scopes.for_one(namespace, key.filter(|_| !self.cascade), self.note.clone())
+    }
+
     /// What tells the others to drop a key.
     fn record(&self, target: &Target<'_>, space: &Space, hash: KeyHash, key: &[u8]) -> Outgoing {
         let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
-        let note = target.registry.scopes.for_keys(space.name.as_str(), [key], self.note.clone());
+        let note = self.scoped(target, space.name.as_str(), Some(key));
         Outgoing { kind, note, ..space.record(hash, key) }
     }
 }
@@ -523,7 +532,7 @@ impl Target<'_> {
             }
             if let Some(mut slots) = slots {
                 let record = space.broad_record(kind, text);
-                let note = self.registry.scopes.for_any(space.name.as_str(), options.note.clone());
+                let note = options.scoped(self, space.name.as_str(), None);
                 slots.push(Outgoing { note, ..record });
             }
             Ok(())

@@ -64,6 +64,9 @@ impl FromStr for Scope {
         let (keys, regions) = text.rsplit_once('=').ok_or_else(|| bad(&"it has no ="))?;
         let keys = keys.trim();
         let (namespace, pattern) = keys.split_once(' ').unwrap_or((keys, ""));
+        if namespace.contains('*') {
+            return Err(bad(&"write a space between the namespace and the pattern"));
+        }
         let namespace = Namespace::new(namespace).map_err(|error| bad(&error))?;
         let pattern = (!pattern.is_empty()).then(|| Pattern::new(pattern.trim().as_bytes()));
         let pattern = pattern.transpose().map_err(|error| bad(&error))?;
@@ -129,8 +132,21 @@ impl Scopes {
         noted(note, keys.into_iter().map(|key| self.of(namespace, key)))
     }
 
-    /// The same for a record that may be about any key.
-    pub(super) fn for_any(&self, namespace: &str, note: Option<Arc<Note>>) -> Option<Arc<Note>> {
+    /// The same for a record about one key, or about any: a tag, say, or what depends on a key.
+    #[inline]
+    pub(super) fn for_one(
+        &self,
+        namespace: &str,
+        key: Option<&[u8]>,
+        note: Option<Arc<Note>>,
+    ) -> Option<Arc<Note>> {
+        match key {
+            Some(key) => self.for_keys(namespace, [key], note),
+            None => self.for_any(namespace, note),
+        }
+    }
+
+    fn for_any(&self, namespace: &str, note: Option<Arc<Note>>) -> Option<Arc<Note>> {
         let of_the_rest = self.within(namespace).find(|scope| scope.pattern.is_none());
         noted(note, self.within(namespace).map(Some).chain([of_the_rest]))
     }
@@ -194,7 +210,9 @@ mod tests {
     #[test]
     fn what_is_no_scope_is_refused() {
         let many = format!("users ={}", " us".repeat(TARGETS_MAX + 1));
-        for text in ["users", "= us", "users * = us", "users = us,ap", "users = us *", &many] {
+        for text in
+            ["users", "users/* =", "= us", "users * = us", "users = us,ap", "users = us *", &many]
+        {
             assert!(text.parse::<Scope>().is_err(), "{text}");
         }
     }

@@ -256,7 +256,11 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
             None => Outgoing { kind, ..shared.space.record(*hash, key) },
         };
         let scopes = &shared.registry().scopes;
-        let note = scopes.for_keys(shared.space.name.as_str(), [&key[..]], self.note.take());
+        let note = scopes.for_one(
+            shared.space.name.as_str(),
+            (!self.cascade).then_some(&key[..]),
+            self.note.take(),
+        );
         let record = Outgoing { note, ..record };
         let published = place.push(record);
         if !published {

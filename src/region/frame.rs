@@ -121,8 +121,8 @@ pub(crate) fn fresh(
 /// A frame that asks who has applied all before it.
 #[cfg(feature = "planted")]
 pub(crate) fn inquiry() -> Frames {
-    let (passed, region, patience) = Default::default();
-    let inquiry = Inquiry { passed, region, stage: super::Stage::Applied, patience };
+    let (passed, region, namespace, patience) = Default::default();
+    let inquiry = Inquiry { passed, region, namespace, stage: super::Stage::Applied, patience };
     Frames::one(&Frame::Tell { number: 0, carries: 0, inquiry }).expect("invariant: it is short")
 }
 

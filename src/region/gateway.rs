@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use thiserror::Error;
 use tokio::net::TcpListener;
@@ -116,6 +116,7 @@ struct Inner {
     region: Label,
     carried: Arc<Carried>,
     importer: Importer,
+    began: Instant,
     figures: Figures,
     keys: BTreeMap<String, Key>,
     source_lag: Duration,
@@ -216,6 +217,7 @@ impl GatewayBuilder {
             region: own,
             carried,
             importer,
+            began: Instant::now(),
             figures: Figures::default(),
             keys,
             source_lag,

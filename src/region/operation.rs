@@ -4,7 +4,10 @@
 //! peer can ask, later too, whichever gateways there are then.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::identity;
 use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -12,7 +15,7 @@ use futures_util::future::{BoxFuture, join, join_all};
 use futures_util::stream::FuturesUnordered;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use weft_proto::id::PeerName;
+use weft_proto::id::{Label, PeerName};
 
 use super::asking::{ASK_EVERY, Asks, Regions};
 use super::progress::{Inquiry, Progress, Stage, first};
@@ -51,8 +54,14 @@ pub enum OperationError {
     /// The write does not go to a region that is to be waited for, or that is its own.
     #[error("it does not cross to region {0:?}")]
     NotSentTo(String),
-    /// There are fewer regions to wait for than the quorum, or none.
-    #[error("can't wait for {wanted} of {known} other regions")]
+    /// Its scope, its policy or its targets keep the write in this region.
+    #[error("it stays in this region, by its scope or its targets")]
+    StaysHere,
+    /// No region is named, and none is known.
+    #[error("no region is named, and no gateway of this one is alive to say which there are")]
+    NoRegions,
+    /// The quorum is zero, or more than there are regions that all of the write goes to.
+    #[error("there is no quorum of {wanted} in the {known} other regions that all of it goes to")]
     TooFewRegions {
         /// How many were to have it.
         wanted: usize,
@@ -94,9 +103,9 @@ pub struct Wait<'a> {
     regions: &'a Regions,
     /// Publishes, where that is yet to be done.
     id: BoxFuture<'a, Result<ConsistencyToken, OperationError>>,
-    /// Where the write is known: its namespace, and the regions that it is limited to.
+    /// Where the write is known: its namespace, and the regions that its parts are limited to.
     namespace: Option<String>,
-    scope: Option<BTreeSet<String>>,
+    scopes: BTreeSet<Option<Arc<[Label]>>>,
     named: Option<BTreeSet<String>>,
     stage: Stage,
     quorum: Option<usize>,
@@ -106,12 +115,12 @@ pub struct Wait<'a> {
 impl<'a, K: AsRef<[u8]> + Send + 'a> Invalidate<'a, K> {
     /// Waits until it has come so far in the other regions that it goes to, for 30 seconds: see [`Wait`].
     pub fn wait(self, regions: &'a Regions, stage: Stage) -> Wait<'a> {
-        let (namespace, scope) = (Some(self.namespace().to_owned()), self.regions());
+        let (namespace, scopes) = (Some(self.namespace().to_owned()), self.regions());
         let id = Box::pin(async move {
             self.await?;
             regions.id().await
         });
-        Wait { id, namespace, scope, patience: INVALIDATION_PATIENCE, ..regions.wait(stage) }
+        Wait { id, namespace, scopes, patience: INVALIDATION_PATIENCE, ..regions.wait(stage) }
     }
 }
 
@@ -123,7 +132,7 @@ impl Regions {
             regions: self,
             id: Box::pin(self.id()),
             namespace: None,
-            scope: None,
+            scopes: [None].into(),
             named: None,
             stage,
             quorum: None,
@@ -144,7 +153,7 @@ impl Regions {
     pub async fn status(&self, id: &ConsistencyToken) -> Result<Operation, OperationError> {
         self.check_own(id)?;
         let looks = self.names().into_iter().map(|region| async move {
-            let progress = self.inquire(id, &region, Stage::Applied, LOOK).await;
+            let progress = self.pass_on(id, inquiry(&region, Stage::Applied)).await;
             (region, progress)
         });
         let (is_exported, looks) = join(self.is_exported(id), join_all(looks)).await;
@@ -183,17 +192,6 @@ impl Regions {
         first(self.gateways().map(has).collect()).await.is_some()
     }
 
-    async fn inquire(
-        &self,
-        id: &ConsistencyToken,
-        region: &str,
-        stage: Stage,
-        patience: Duration,
-    ) -> Option<Progress> {
-        self.pass_on(id, Inquiry { passed: Vec::new(), region: region.to_owned(), stage, patience })
-            .await
-    }
-
     /// Has the gateways here send an inquiry after all that a token of this region is about.
     pub(super) async fn pass_on(
         &self,
@@ -207,19 +205,14 @@ impl Regions {
     }
 
     /// Asks until a region has come to a stage, and notes each answer.
-    async fn pursue(
-        &self,
-        id: &ConsistencyToken,
-        region: &str,
-        stage: Stage,
-        known: &mut Progress,
-    ) {
+    async fn pursue(&self, id: &ConsistencyToken, inquiry: Inquiry, known: &mut Progress) {
         let began = Instant::now();
-        while known.stage < stage {
+        while known.stage < inquiry.stage {
             let answer = if known.stage == Stage::Sent {
                 self.is_exported(id).await.then(|| Progress::at(Stage::Exported))
             } else {
-                self.inquire(id, region, stage, began.elapsed().max(LOOK)).await
+                let patience = began.elapsed().max(LOOK);
+                self.look(id, Inquiry { patience, ..inquiry.clone() }, known).await
             };
             let before = known.stage;
             if let Some(progress) = answer {
@@ -229,6 +222,36 @@ impl Regions {
                 sleep(ASK_EVERY).await;
             }
         }
+    }
+
+    /// One inquiry. While it waits for a slow peer there, it is noted that the link is not to blame.
+    async fn look(
+        &self,
+        id: &ConsistencyToken,
+        inquiry: Inquiry,
+        known: &mut Progress,
+    ) -> Option<Progress> {
+        let mut answer = pin!(self.pass_on(id, inquiry.clone()));
+        let is_unclear = (known.stage, inquiry.stage) == (Stage::Exported, Stage::Applied);
+        let imported = async {
+            sleep(ASK_EVERY).await;
+            self.pass_on(id, Inquiry { stage: Stage::Imported, ..inquiry }).await
+        };
+        tokio::select! {
+            answer = &mut answer => return answer,
+            Some(imported) = imported, if is_unclear => *known = imported,
+        }
+        answer.await
+    }
+}
+
+fn inquiry(region: &str, stage: Stage) -> Inquiry {
+    Inquiry {
+        passed: Vec::new(),
+        region: region.to_owned(),
+        namespace: None,
+        stage,
+        patience: LOOK,
     }
 }
 
@@ -240,7 +263,13 @@ impl Wait<'_> {
         self
     }
 
-    /// Any so many of them are enough, at least one. The writer's own region does not count.
+    /// Says which namespace was written, so that only gateways answer that carry it. [`Invalidate::wait`] does so by itself.
+    pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
+        self.namespace = Some(namespace.into());
+        self
+    }
+
+    /// Any so many of them are enough, at least one. The writer's own region does not count, nor one that some of the keys don't go to.
     pub const fn quorum(mut self, regions: usize) -> Self {
         self.quorum = Some(regions);
         self
@@ -267,14 +296,28 @@ impl Wait<'_> {
             return Err(OperationError::NotCarried(namespace.clone()));
         }
         let crosses = |region: &String| {
-            region != self.regions.own() && self.scope.as_ref().is_none_or(|to| to.contains(region))
+            let is_in = |to: &Arc<[Label]>| to.iter().any(|name| name.as_str() == region);
+            let mut parts = self.scopes.iter().map(|scope| scope.as_ref().is_none_or(is_in));
+            // A region that gets nothing of some keys can't stand for another one.
+            let goes =
+                if self.quorum.is_some() { parts.all(identity) } else { parts.any(identity) };
+            goes && region != self.regions.own()
         };
         if let Some(region) = self.named.iter().flatten().find(|region| !crosses(region)) {
             return Err(OperationError::NotSentTo(region.clone()));
         }
-        let awaited = self.named.as_ref().or(self.scope.as_ref());
-        let mut awaited = awaited.cloned().unwrap_or_else(|| self.regions.names());
+        let mut awaited = self.named.clone().unwrap_or_else(|| {
+            let scoped =
+                self.scopes.iter().flatten().flat_map(|to| to.iter().map(ToString::to_string));
+            scoped.chain(self.regions.names()).collect()
+        });
+        if awaited.is_empty() {
+            return Err(OperationError::NoRegions);
+        }
         awaited.retain(crosses);
+        if awaited.is_empty() && self.quorum.is_none() {
+            return Err(OperationError::StaysHere);
+        }
         let (wanted, known) = (self.quorum.unwrap_or(1), awaited.len());
         if !(1..=known).contains(&wanted) {
             return Err(OperationError::TooFewRegions { wanted, known });
@@ -284,7 +327,7 @@ impl Wait<'_> {
 
     async fn run(self) -> Result<Operation, OperationError> {
         let awaited = self.check()?;
-        let Self { regions, id, stage, quorum, patience, .. } = self;
+        let Self { regions, id, namespace, stage, quorum, patience, .. } = self;
         let (until, wanted) =
             (Instant::now() + patience.min(PATIENCE_MAX), quorum.unwrap_or(awaited.len()));
         let id = timeout_at(until, id).await.map_err(|_| PublishError::Backpressure)??;
@@ -292,7 +335,8 @@ impl Wait<'_> {
             awaited.into_iter().map(|region| (region, Progress::at(Stage::Sent))).collect();
         let pursued = FuturesUnordered::new();
         for (region, known) in &mut all {
-            pursued.push(regions.pursue(&id, region, stage, known));
+            let inquiry = Inquiry { namespace: namespace.clone(), ..inquiry(region, stage) };
+            pursued.push(regions.pursue(&id, inquiry, known));
         }
         let is_met = timeout_at(until, pursued.take(wanted).count()).await.is_ok();
         let operation = Operation { id, regions: all };

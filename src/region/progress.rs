@@ -16,6 +16,8 @@ use crate::coherence::{PublishError, has_reached};
 
 /// Peers that are asked at a time: their answers fit into any socket buffer.
 const ASKED_AT_ONCE: usize = 128;
+/// No honest question or answer is longer. Others are passed over.
+pub(super) const INQUIRY_BYTES_MAX: usize = 4_096;
 /// Peers that an answer names, of each kind.
 pub(super) const NAMED_MAX: usize = 16;
 
@@ -84,6 +86,8 @@ pub(super) struct Inquiry {
     pub(super) passed: Vec<String>,
     /// The one that is asked.
     pub(super) region: String,
+    /// That of the write, if it is known.
+    pub(super) namespace: Option<String>,
     /// Nothing beyond this is looked into.
     pub(super) stage: Stage,
     pub(super) patience: std::time::Duration,

@@ -25,7 +25,11 @@ impl Topic {
             Some(at) => at + 1 == words.len(),
             None => words.len() >= 3,
         };
-        if !is_whole || ![INVALIDATION, REPLICATION, MESSAGE, "*", "#"].contains(&words[0]) {
+        let is_part = |word: &&str| word.len() > 1 && word.contains(['*', '#']);
+        if !is_whole
+            || words.iter().any(is_part)
+            || ![INVALIDATION, REPLICATION, MESSAGE, "*", "#"].contains(&words[0])
+        {
             return Err(InvalidTopic(text.to_owned()));
         }
         Ok(Self(words.into_iter().map(Into::into).collect()))
@@ -64,7 +68,7 @@ mod tests {
         for text in ["replication.#", "*.us.#", "*.*.*", "*.*.*.*.*"] {
             assert_eq!(matches(text), Ok(false), "{text}");
         }
-        for text in ["", "*.eu", "#.users", "users.#"] {
+        for text in ["", "*.eu", "#.users", "users.#", "*.eu.us*"] {
             assert!(matches(text).is_err(), "{text}");
         }
     }

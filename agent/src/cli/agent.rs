@@ -3,6 +3,7 @@
 //! Start: settings, log, admin port, mesh; whatever fails is one line and an exit code. End: a
 //! signal begins a graceful leave, bounded in time; a second one ends the process at once.
 
+use std::convert::Infallible;
 use std::error::Error as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -30,6 +31,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_millis(2_250);
 
 /// A watcher that reads takes far less to hear that the agent leaves.
 const LAST_WORDS: Duration = Duration::from_millis(100);
+/// Long enough for gateways that start with this agent to find their ways.
+const SCOPES_CHECKED_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     let config = args.settings.load()?;
@@ -115,8 +118,29 @@ async fn live(
             let why = error.source().map_or_else(String::new, |why| format!(": {why}"));
             Err(failed(format!("no gateway: {error}{why}; see --gateway")))
         }
+        never = check_scopes(&config, &mesh) => match never {},
         ended = life => ended,
     }
+}
+
+/// Warns of scopes that name a region which no gateway knows: where that is a slip, the one that was meant hears nothing.
+async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
+    if !config.scopes.value.is_empty()
+        && let Ok(regions) = mesh.regions().await
+    {
+        loop {
+            tokio::time::sleep(SCOPES_CHECKED_EVERY).await;
+            let known = regions.names();
+            let is_unknown =
+                |name: &&str| *name != config.region.value.as_str() && !known.contains(*name);
+            for scope in config.scopes().filter(|_| !known.is_empty()) {
+                if let Some(region) = scope.regions().into_iter().flatten().find(is_unknown) {
+                    warn!(%scope, region, "a scope names a region that no gateway here knows");
+                }
+            }
+        }
+    }
+    std::future::pending().await
 }
 
 /// Connects this region with others, if it is to do that. Ends if it can't.
@@ -284,7 +308,7 @@ fn announce(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
 }
 
 /// Tells systemd once the peer is ready, and then stays out of the way.
-async fn tell_when_ready(mesh: &Mesh, held: &Namespaces) -> std::convert::Infallible {
+async fn tell_when_ready(mesh: &Mesh, held: &Namespaces) -> Infallible {
     if mesh.ready().await {
         held.whole().await;
         info!("ready");

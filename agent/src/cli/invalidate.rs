@@ -163,7 +163,14 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
     let Sender { published, acks, id, awaited, .. } = sender;
     let mut operation = None::<OperationAnswer>;
     if let Some(wait) = args.wait.request().filter(|_| id.is_some()) {
-        let wait = Some(WaitRequest { regions: awaited.into_iter().collect(), ..wait });
+        if awaited.is_empty() {
+            return Err(after(
+                published,
+                Failure::new(NO, "no region gets all of the keys: there is no quorum".to_owned()),
+            ));
+        }
+        let (regions, namespace) = (awaited.into_iter().collect(), Some(args.namespace.clone()));
+        let wait = Some(WaitRequest { regions, namespace, ..wait });
         let client = args.wait.client(&args.client)?;
         let answer = client.post("/v1/operations", &OperationRequest { id, wait });
         operation = Some(answer.map_err(|failure| after(published, failure))?.read()?);
@@ -257,8 +264,12 @@ impl Sender {
         let answer: InvalidateAnswer =
             sent.map_err(|failure| after(self.published, failure))?.read()?;
         if let Some(OperationAnswer { id, regions, .. }) = answer.operation {
-            self.id = Some(id);
-            self.awaited.extend(regions.into_keys());
+            let is_quorum = self.request.wait.as_ref().is_some_and(|wait| wait.quorum.is_some());
+            if self.id.replace(id).is_some() && is_quorum {
+                self.awaited.retain(|region| regions.contains_key(region));
+            } else {
+                self.awaited.extend(regions.into_keys());
+            }
         }
         self.published += answer.published;
         // An answer that was not enough stays the answer.

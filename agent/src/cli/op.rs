@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use weft::{ConsistencyToken, Stage};
+use weft::Stage;
 
 use super::client::{Client, ClientArgs};
 use super::exit::{EXIT_CODES_HELP, Failure, NO, code};
@@ -33,7 +33,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 ))]
 pub(super) struct OpArgs {
     /// The operation; without one, all that the agent has published
-    id: Option<ConsistencyToken>,
+    id: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -69,6 +69,7 @@ impl WaitArgs {
         Some(WaitRequest {
             stage: self.wait?,
             regions: self.wait_in.clone(),
+            namespace: None,
             quorum: self.quorum,
             timeout_ms: Some(u64::try_from(patience).unwrap_or(u64::MAX)),
         })
@@ -82,7 +83,7 @@ impl WaitArgs {
 }
 
 pub(super) fn run(args: &OpArgs) -> Result<ExitCode, Failure> {
-    let id = args.id.as_ref().map(ToString::to_string);
+    let id = args.id.clone();
     let request = OperationRequest { id, wait: args.wait.request() };
     let answer = args.wait.client(&args.client)?.post("/v1/operations", &request)?;
     answer.print(args.client.output, table)?;

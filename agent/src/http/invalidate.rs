@@ -12,7 +12,7 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Query, State};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
-use weft::{AckError, Acked, Invalidate, PublishError};
+use weft::{AckError, Acked, Invalidate, OperationError, PublishError};
 use weft_proto::id::Namespace;
 
 use super::error::ApiError;
@@ -36,7 +36,7 @@ pub(super) async fn invalidate(
         );
         return Err(ApiError::bad_request(message));
     }
-    check_targets(&admin, request.only_regions.as_deref().unwrap_or_default()).await?;
+    check_crosses(&admin, &request).await?;
     let InvalidateRequest { keys, keys_hex, tags, prefixes, patterns, .. } = &request;
     let count = keys.len() + keys_hex.len() + tags.len() + prefixes.len() + patterns.len();
     if request.all {
@@ -59,8 +59,10 @@ pub(super) async fn invalidate(
         .map(|digits| from_hex(digits).ok_or_else(no_hex))
         .collect::<Result<_, _>>()?;
     let keys = keys.iter().map(String::as_bytes).chain(bytes.iter().map(Vec::as_slice));
-    // What is no key goes wherever any key may.
-    let whole = match tags.iter().chain(prefixes).chain(patterns).next() {
+    // What is no key goes wherever any key may; a quorum is of the regions that get everything.
+    let is_quorum = request.wait.as_ref().is_some_and(|wait| wait.quorum.is_some());
+    let broad = tags.iter().chain(prefixes).chain(patterns).next();
+    let whole = match broad.filter(|_| !is_quorum || keys.clone().next().is_none()) {
         Some(text) => mesh.invalidate_prefix(namespace, text.as_bytes()),
         None => mesh.invalidate_keys(namespace, keys.clone()),
     };
@@ -74,6 +76,22 @@ pub(super) async fn invalidate(
     wait(&admin, &request, whole, publish(&request, all)).await
 }
 
+/// Refuses what names other regions, and would not get there.
+async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(), ApiError> {
+    let InvalidateRequest { namespace, only_regions, only_peers, only_zones, .. } = request;
+    let Some(named) = only_regions.as_ref().filter(|named| !named.is_empty()) else {
+        return Ok(());
+    };
+    if !(only_peers.is_empty() && only_zones.is_empty()) {
+        return Err(ApiError::bad_request("what names peers or zones goes to no other region"));
+    }
+    let carried = regions(admin).await?.carried();
+    if !carried.is_empty() && !carried.contains(namespace) {
+        return Err(OperationError::NotCarried(namespace.clone()).into());
+    }
+    check_targets(admin, named).await
+}
+
 /// Publishes, and waits for other regions if that is asked. `whole` is not published: it goes where any part of the request does.
 async fn wait<K: AsRef<[u8]> + Send>(
     admin: &Admin,
@@ -84,8 +102,11 @@ async fn wait<K: AsRef<[u8]> + Send>(
     let Some(asked) = &request.wait else { return publishes.await.map(Json) };
     let (_place, regions) = (admit(admin, asked).await?, regions(admin).await?);
     let awaited = as_asked(said(request, whole).wait(regions, asked.stage), asked).check()?;
+    let awaited = Vec::from_iter(awaited);
+    check_targets(admin, &awaited).await?;
     let done = publishes.await?;
-    let operation = answer(as_asked(regions.wait(asked.stage), asked).in_regions(awaited)).await;
+    let wait = as_asked(regions.wait(asked.stage), asked).namespace(&request.namespace);
+    let operation = answer(wait.in_regions(awaited)).await;
     let operation = Some(operation.map_err(|error| error.after_publishing(done.published))?);
     Ok(Json(InvalidateAnswer { operation, ..done }))
 }

@@ -49,6 +49,7 @@ pub(super) fn as_asked<'a>(mut wait: Wait<'a>, asked: &WaitRequest) -> Wait<'a> 
     if !asked.regions.is_empty() {
         wait = wait.in_regions(&asked.regions);
     }
+    wait = asked.namespace.iter().fold(wait, Wait::namespace);
     wait = asked.quorum.into_iter().fold(wait, Wait::quorum);
     asked.timeout_ms.map(Duration::from_millis).into_iter().fold(wait, Wait::timeout)
 }
@@ -71,7 +72,9 @@ pub(super) async fn follow(
     let Json(OperationRequest { id, wait }) = request?;
     let regions = regions(&admin).await?;
     let id: ConsistencyToken = match id {
-        Some(id) => id.parse().map_err(|_| ApiError::bad_request("id is that of no operation"))?,
+        Some(id) => id
+            .parse()
+            .map_err(|_| ApiError::bad_request("the id is none of an operation: w1-..."))?,
         None => regions.id().await?,
     };
     let Some(asked) = wait else {

@@ -16,7 +16,11 @@ use super::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHE
 /// What gateways say is held here from the first question on.
 pub(super) async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {
     let opened = timeout(ACK_TIMEOUT_MAX, admin.regions());
-    let late = || ApiError::unavailable("what gateways say is yet to be had from other peers");
+    let late = || {
+        ApiError::unavailable(
+            "what gateways say is yet to be had from other peers; do all say --separate-regions?",
+        )
+    };
     opened.await.map_err(|_| late())?.map_err(|error| ApiError::unavailable(error.to_string()))
 }
 
@@ -55,7 +59,8 @@ pub(super) async fn check_targets(admin: &Admin, targets: &[String]) -> Result<(
     if regions.names().is_empty() {
         return Ok(());
     }
-    targets.iter().try_for_each(|region| linked(regions, region))
+    let own = admin.mesh.status().region;
+    targets.iter().filter(|region| **region != own).try_for_each(|region| linked(regions, region))
 }
 
 pub(super) async fn pause(
@@ -78,7 +83,7 @@ pub(super) async fn resync(
     let Json(ResyncRequest { region }) = request?;
     let regions = regions(&admin).await?;
     linked(regions, &region)?;
-    let cut = |_| ApiError::unavailable(format!("no gateway imports from region {region:?} now"));
+    let cut = |_| ApiError::unavailable(format!("the way from region {region:?} is cut or paused"));
     regions.resync(&region, ACK_TIMEOUT_MAX).await.map_err(cut)?;
     list_of(regions).await
 }

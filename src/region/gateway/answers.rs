@@ -22,6 +22,7 @@ use crate::region::asking::Asks;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::{age_here, nanos};
 use crate::region::import::Positions;
+use crate::region::progress::INQUIRY_BYTES_MAX;
 
 /// The longest anybody waits for a token, which may be forged and never come true.
 pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(60);
@@ -99,6 +100,9 @@ impl Inner {
                 question = woken(asked.recv()) => question,
             };
             let Some(question) = question else { return };
+            if question.bytes().len() > INQUIRY_BYTES_MAX {
+                continue;
+            }
             match postcard::from_bytes(question.bytes()) {
                 Ok(Asks::Age(region)) => {
                     let freshness = self.importer.freshness(region);

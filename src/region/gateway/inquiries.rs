@@ -21,6 +21,8 @@ use crate::view::{Member, MemberState};
 
 /// Members that come and go show at once anyway.
 const MEMBERS_AGE: Duration = Duration::from_millis(100);
+/// A gateway without seeds is found by its peers. Until so long after its start it does not take itself for alone.
+const FOUND_WITHIN: Duration = Duration::from_secs(5);
 
 impl Inner {
     /// Sends an inquiry after all that a token of this region is about, and returns its answer.
@@ -30,7 +32,8 @@ impl Inner {
         mut inquiry: Inquiry,
     ) -> Option<Progress> {
         let connections = self.ways_on(&inquiry);
-        if connections.is_empty() {
+        let stays = inquiry.namespace.as_ref().is_some_and(|name| !self.carried.has(name));
+        if connections.is_empty() || stays {
             return None;
         }
         self.reach(token).await?;
@@ -92,10 +95,11 @@ impl Inner {
         }
         self.mesh.refresh_older(MEMBERS_AGE).await;
         // One that is yet to meet its region knows nobody to ask.
-        if self.mesh.horizon().age.is_none() {
+        let members = self.mesh.members();
+        let may_be_sought = members.len() <= 1 && self.began.elapsed() < FOUND_WITHIN;
+        if may_be_sought || self.mesh.horizon().age.is_none() {
             return Some(Progress::at(Stage::Imported));
         }
-        let members = self.mesh.members();
         let id = |member: &Member| PeerName::new(&member.name).ok().map(|name| name.id());
         let is_live =
             |one: &&Member| matches!(one.state, MemberState::Alive | MemberState::Suspect);

@@ -24,6 +24,7 @@ use crate::region::comparing::lacking;
 use crate::region::export::{Exporter, PORTION_EVERY};
 use crate::region::frame::{Frame, Frames};
 use crate::region::later::{Due, Later, later};
+use crate::region::progress::INQUIRY_BYTES_MAX;
 use crate::region::routes::PATHS_MAX;
 use crate::watch::{Cursor, WatchBatch, WatchFilter};
 
@@ -208,6 +209,7 @@ impl Inner {
                     let Ok(token) = token.parse() else { continue };
                     tasks.spawn(async move { inner.promise_token(&own, (number, token)).await });
                 }
+                Frame::Tell { .. } | Frame::Told { .. } if frame.len() > INQUIRY_BYTES_MAX => {}
                 Frame::Tell { number, carries, inquiry } if has_room => {
                     // It has been passed over, if this gateway carries less, or imports no more.
                     let imports = own.from.get().is_some() && !own.is_spent.load(Relaxed);

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use pollster::block_on;
 use serde_json::Value;
 use tempfile::NamedTempFile;
-use weft::{Cache, Held, Mesh, Raw};
+use weft::{Cache, Held, Mesh, Raw, Stage};
+use weft_proto::limits::LOG_BYTES_DEFAULT;
+use weft_proto::rng::mix;
 
 use super::{PORT, let_pass, start_on};
 use crate::agents::{Agent, AgentSpec, wait_until};
@@ -257,6 +259,34 @@ fn what_was_written_while_the_link_was_cut_and_all_gateways_were_dead_is_made_up
     world.gateways = killed.into_iter().map(start).collect();
     world.wan.heal();
     world.agree("all gateways are new");
+}
+
+#[test]
+fn a_cut_that_outlasts_the_logs_is_made_up_for_and_whoever_waits_is_told_the_truth() {
+    const TEXT_BYTES: usize = 32_000;
+    let mut world = World::of_two();
+    world.cut();
+    let cleared = world.count("weft_gateway_cleared_total");
+    let keys = world.change();
+    let writer = &world.applications[0];
+    // Nothing makes it shorter.
+    let mut noise = (0..).flat_map(|number| mix(number).to_le_bytes());
+    for _ in 0..LOG_BYTES_DEFAULT * 5 / 4 / TEXT_BYTES {
+        let text: Vec<u8> = noise.by_ref().take(TEXT_BYTES).collect();
+        block_on(writer.mesh.invalidate_prefix("local", text)).expect("published");
+    }
+    block_on(writer.mesh.acked_by_all().into_future()).expect("the gateways have all");
+    world.wan.heal();
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .expect("a runtime")
+        .block_on(async {
+            writer.mesh.regions().await.expect("held").wait(Stage::Applied).await.expect("in time");
+        });
+    assert!(world.applications.iter().all(|one| one.users.get(keys.start.to_string()).is_none()));
+    assert!(world.count("weft_gateway_cleared_total") > cleared);
+    world.agree("the logs have lost something");
 }
 
 /// Starts an agent whose calendar is wrong by so many hours.

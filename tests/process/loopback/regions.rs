@@ -197,6 +197,7 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
     for never in [
         "op --wait applied --wait-in ap",
         "invalidate -n users ann --regions uss",
+        "invalidate -n orders 7 --regions us",
         "invalidate -n orders 7 --wait applied",
         "invalidate -n users eu/7 --wait applied",
     ] {

@@ -80,6 +80,8 @@ pub(crate) struct WaitRequest {
     /// All that the write goes to, if none is named.
     #[serde(default)]
     pub(crate) regions: Vec<String>,
+    /// Only gateways answer that carry it.
+    pub(crate) namespace: Option<String>,
     pub(crate) quorum: Option<usize>,
     pub(crate) timeout_ms: Option<u64>,
 }

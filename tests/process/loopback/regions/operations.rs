@@ -67,7 +67,7 @@ async fn what_can_t_be_waited_for_is_refused_before_it_is_published() {
         (eu.local.invalidate("ann").wait(&regions, stage), NotCarried("local".into())),
         (ann().wait(&regions, stage).timeout(Duration::ZERO), ZeroTimeout),
         (ann().wait(&regions, stage).quorum(2), TooFewRegions { wanted: 2, known: 1 }),
-        (ann().only_peers(["eu-0"]).wait(&regions, stage), TooFewRegions { wanted: 1, known: 0 }),
+        (ann().only_peers(["eu-0"]).wait(&regions, stage), OperationError::StaysHere),
         (
             ann().only_regions(["ap"]).wait(&regions, stage).in_regions(["us"]),
             NotSentTo("us".into()),
@@ -116,6 +116,18 @@ async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there(
     let Some(WatchEvent::Applied(told)) = watch.next().await else { panic!("a record") };
     assert_eq!((told.reason.as_deref(), told.region.as_deref()), (Some("last"), Some("eu")));
 
+    // What depends on a key may be cached anywhere.
+    assert!(
+        us.users
+            .reserve("page")
+            .fill_with_options(1, &weft::EntryOptions::new().depends_on("eu/1"))
+    );
+    eu.users.invalidate("eu/1").cascade().wait(&regions, Stage::Applied).await.expect("in time");
+    assert_eq!(us.users.get("page"), None);
+    let both = || eu.users.invalidate_keys(["us/1", "any"]).wait(&regions, Stage::Applied);
+    assert_eq!(both().check().map(|all| all.len()), Ok(2));
+    assert_eq!(both().quorum(1).check(), Ok(["us".to_owned()].into()));
+
     // A value goes to a region that is named, and passes through no other.
     let [eu, hub, us] = [&eu, &hub, &us].map(|region| {
         let prices = region.meshes[2].cache_builder("prices").push(Raw).build().expect("a cache");
@@ -161,4 +173,16 @@ async fn a_resync_drops_what_is_carried_in_one_region() {
     regions.wait(Stage::Applied).await.expect("in time");
     let left = [&eu.users, &hub.users, &hub.local, &us.users].map(|cache| cache.get("k"));
     assert_eq!(left, [Some(1), None, Some(1), Some(1)]);
+}
+
+#[tokio::test]
+async fn no_gateway_vouches_for_a_namespace_that_it_does_not_carry() {
+    let ((eu, _here), _there) = two_linked().await;
+    let other = Gateway::builder(&eu.meshes[1]).carry(["users", "local"]).link("us", key());
+    let _other = other.start().await.expect("it starts");
+    let regions = eu.meshes[2].regions().await.expect("held");
+    eventually("it is known", || regions.carried().contains("local")).await;
+    eu.users.invalidate("k").wait(&regions, Stage::Applied).await.expect("in time");
+    let late = eu.local.invalidate("k").wait(&regions, Stage::Applied).timeout(SHORT).await;
+    assert!(matches!(late, Err(OperationError::TimedOut(_))), "{late:?}");
 }
