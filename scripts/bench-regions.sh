@@ -26,7 +26,7 @@ for part; do
       bench --peers 12 --publishers 10 "${both[@]}" --network 1ms --rate 0 --rounds 1
       bench --peers 102 --publishers 100 "${both[@]}" --network 1ms --rate 0 --records 200000 --rounds 1
       ;;
-    narrow) bench --peers 12 --publishers 10 --systems weft-regions --network 10ms --bandwidth 20 --rate 0 --rounds 1 ;;
+    narrow) bench --peers 12 --publishers 10 --systems weft-regions --network 10ms --bandwidth 20 --rate 0 --records 2000000 --rounds 3 ;;
     idle) bench --systems weft,weft-gateway --rate 1000,0 --seconds 3 ;;
     faults) bench regions ;;
     -h | --help) sed -n '2,14s/^# \{0,1\}//p' "$0" ;;

@@ -34,6 +34,9 @@ const JOURNAL_EVERY: Duration = Duration::from_millis(10);
 const MESH_KEY: [u8; 32] = *b"measured, not kept secret: a key";
 /// What the regions are called: that of the publishers first.
 const REGIONS: [&str; 2] = ["eu", "us"];
+/// In a larger region publishers begin with empty caches, and don't ask about the link: all of them at once would be too much for one
+/// machine.
+const FILLED_MAX: usize = 50;
 /// Watchers on one receiver of `weft-watched`: those of a busy gateway, whose clients watch an order each.
 const WATCHERS: usize = 10_000;
 /// Batches that may wait for the journal: a record each, as when paced, it is seconds at any pace
@@ -99,6 +102,10 @@ impl App {
         let mesh = runtime.block_on(builder.region(own).separate_regions().start())?;
         let gateway = is_gateway.then(|| gateway(task, &mesh, other));
         let gateway = gateway.map(|starts| runtime.block_on(starts)).transpose()?;
+        if task.role == Role::Publisher && count > FILLED_MAX {
+            let app = Self::with(task, &[], mesh, runtime)?;
+            return app.wait_for_others(count).map(|()| app);
+        }
         // What is linked drops all that it carries, once: before the caches are filled.
         runtime.block_on(async { timeout(JOIN_TIMEOUT, linked(&mesh, other)).await })??;
         let mut app = Self::with(task, keys, mesh, runtime)?;
