@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures regions: every figure of docs/regions.md, beside NATS joined by its own gateways where that can do the same.
 #
-#   scripts/bench-regions.sh               all parts, in ten minutes or so
+#   scripts/bench-regions.sh               all parts, in some twenty minutes
 #   scripts/bench-regions.sh near faults   these parts
 #
 #   near    from region to region without delay, and within one
