@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use weft::{
-    Cache, EntryOptions, Gateway, Held, Key, Mesh, Priority, Raw, Stage, WatchEvent, WatchFilter,
+    Cache, EntryOptions, Gateway, Key, Mesh, Priority, Raw, Replicated, Stage, WatchEvent,
+    WatchFilter,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -91,7 +92,7 @@ async fn prices(eu: &Mesh, us: &Mesh) -> Result<()> {
 }
 
 /// Sessions live in the mesh, and a second region has them too. Who logs out does so in both.
-async fn sessions(main: &Held<String>, backup: &Held<String>) -> Result<()> {
+async fn sessions(main: &Replicated<String>, backup: &Replicated<String>) -> Result<()> {
     for id in ["phone", "laptop"] {
         main.set(id, &"ann".to_owned()).tag("user:ann").await?;
     }
@@ -106,7 +107,7 @@ async fn sessions(main: &Held<String>, backup: &Held<String>) -> Result<()> {
 }
 
 /// A figure that takes long to work out is worked out once, and every dashboard has it.
-async fn reports(us: &Mesh, here: &Held<String>, there: &Held<String>) -> Result<()> {
+async fn reports(us: &Mesh, here: &Replicated<String>, there: &Replicated<String>) -> Result<()> {
     let mut watch = us.watch(WatchFilter::namespace("reports").key("revenue")).await;
     here.set("revenue", &"1,234,567".to_owned()).await?;
     while there.get("revenue")?.is_none() {
@@ -125,7 +126,7 @@ async fn main() -> Result<()> {
     let us = region("us", &key, &["eu"], Some(&addr)).await?;
     let ap = region("ap", &key, &["eu"], Some(&addr)).await?;
     eu.mesh.regions().await?.wait(Stage::Applied).in_regions(["us", "ap"]).await?;
-    let held = |region: &Region, name| region.mesh.held::<String>(name, Raw).open();
+    let held = |region: &Region, name| region.mesh.replicated::<String>(name, Raw).open();
     let [here, there] = [held(&eu, "sessions").await?, held(&us, "sessions").await?];
     profiles(&eu.mesh, &us.mesh, &ap.mesh).await?;
     prices(&eu.mesh, &us.mesh).await?;

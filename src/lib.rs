@@ -42,18 +42,19 @@ pub use coherence::Postcard;
 pub use coherence::{
     Ack, AckError, AckEvent, AckEvents, Acked, Acks, Answer, BeginGroupWrite, BeginWrite, Behind,
     Cache, CacheBuilder, CacheError, Codec, CodecError, CoherenceState, ConsistencyToken,
-    EntryOptions, FetchError, Figure, GroupWrite, Held, HeldBuilder, HeldError, HeldMaps, HeldMeta,
-    HeldState, HeldWrite, InvalidScope, InvalidToken, Invalidate, KeyTooLong, Lease, LeaseCall,
-    Load, LoadError, Loaded, Loader, LoadingBuilder, LoadingCache, Message, Missing,
-    NAMESPACES_MAX, NamespaceError, Pages, Past, Policy, PolicyError, PublishError, Publishing,
-    Raw, RecordId, Reservation, Reservations, RestoreError, Restored, Scan, Scope, Snapshot, Stale,
-    Transaction, TransactionError, Versioned, Write, WriteError, Written, check_join,
+    EntryOptions, FetchError, Figure, GroupWrite, InvalidScope, InvalidToken, Invalidate,
+    KeyTooLong, Lease, LeaseCall, Load, LoadError, Loaded, Loader, LoadingBuilder, LoadingCache,
+    Message, Missing, NAMESPACES_MAX, NamespaceError, Pages, Past, Policy, PolicyError,
+    PublishError, Publishing, Raw, RecordId, Replicated, ReplicatedBuilder, ReplicatedError,
+    ReplicatedMaps, ReplicatedMeta, ReplicatedState, ReplicatedWrite, Reservation, Reservations,
+    RestoreError, Restored, Scan, Scope, Snapshot, Stale, Transaction, TransactionError, Versioned,
+    Write, WriteError, Written, check_join,
 };
 pub use mesh::{
-    AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HealthRules, HeldFigures,
-    HorizonPolicy, HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId,
-    KeyRefusal, KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind,
-    Metrics, Multicast, MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT,
+    AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HealthRules, HorizonPolicy,
+    HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal,
+    KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind, Metrics, Multicast,
+    MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics,
     SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, SocketStatus, StartError, Status, StreamState,
     StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
 };
@@ -79,13 +80,13 @@ pub use weft_proto::wire::note::Priority;
 struct Readme;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/security.md")]
+#[doc = include_str!("../docs/operations/security.md")]
 struct Security;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/held.md")]
+#[doc = include_str!("../docs/guide/replicated-values.md")]
 struct HeldValues;
 
 #[cfg(all(doctest, feature = "regions"))]
-#[doc = include_str!("../docs/regions.md")]
+#[doc = include_str!("../docs/guide/regions.md")]
 struct OtherRegions;

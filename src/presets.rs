@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::coherence::{Codec, Held, HeldError, Raw};
+use crate::coherence::{Codec, Raw, Replicated, ReplicatedError};
 use crate::mesh::{Mesh, Multicast, StartError};
 
 /// The group by which the peers of one host find each other.
@@ -18,7 +18,7 @@ pub enum PresetError {
     Start(#[from] StartError),
     /// The data can't be held.
     #[error(transparent)]
-    Held(#[from] HeldError),
+    Held(#[from] ReplicatedError),
 }
 
 /// A mesh of all processes on this host that call this with the same name: they find each other by themselves.
@@ -48,16 +48,16 @@ pub async fn local_mesh(cluster: &str) -> Result<Mesh, StartError> {
 /// # mesh.leave().await; Ok(()) }
 /// ```
 ///
-/// Processes on several hosts need a key and addresses: [`Mesh::builder`], and then [`Mesh::held`].
+/// Processes on several hosts need a key and addresses: [`Mesh::builder`], and then [`Mesh::replicated`].
 ///
 /// # Errors
 /// [`PresetError`].
-pub async fn mesh_eventual<V>(cluster: &str) -> Result<(Mesh, Held<V>), PresetError>
+pub async fn mesh_eventual<V>(cluster: &str) -> Result<(Mesh, Replicated<V>), PresetError>
 where
     V: Clone + Send + Sync + 'static,
     Raw: Codec<V>,
 {
     let mesh = local_mesh(cluster).await?;
-    let held = mesh.held("shared", Raw).open().await?;
+    let held = mesh.replicated("shared", Raw).open().await?;
     Ok((mesh, held))
 }

@@ -15,7 +15,7 @@ use clap::Parser;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use tokio::task::JoinSet;
-use weft::{Held, Mesh, Raw};
+use weft::{Mesh, Raw, Replicated};
 
 use crate::Output;
 use crate::machine;
@@ -88,8 +88,8 @@ async fn join(name: &str, seed: Option<&Mesh>) -> anyhow::Result<Mesh> {
 }
 
 /// Once it has all that others hold.
-async fn hold(mesh: &Mesh) -> anyhow::Result<Held<Vec<u8>>> {
-    Ok(mesh.held("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?)
+async fn hold(mesh: &Mesh) -> anyhow::Result<Replicated<Vec<u8>>> {
+    Ok(mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?)
 }
 
 fn key(number: u64) -> [u8; 8] {
@@ -129,7 +129,7 @@ where
 /// Writes 10,000 values a second, one after another as they are due, until `done`. Returns what 99 % of them took at
 /// most, in microseconds from when they were due.
 async fn write_p99<T>(
-    held: &Held<Vec<u8>>,
+    held: &Replicated<Vec<u8>>,
     value: &[u8],
     done: impl Future<Output = T>,
 ) -> anyhow::Result<(f64, T)> {

@@ -16,7 +16,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
-use weft::{Gateway, Held, Key, Mesh, Raw, Stage};
+use weft::{Gateway, Key, Mesh, Raw, Replicated, Stage};
 
 use self::kills::{Gaps, Victim};
 use crate::Output;
@@ -161,10 +161,10 @@ async fn horizon_p99(of: &Region, at: &Region) -> anyhow::Result<f64> {
     Ok(ages.value_at_quantile(0.99) as f64)
 }
 
-async fn open(region: &Region) -> anyhow::Result<Vec<Held<Vec<u8>>>> {
+async fn open(region: &Region) -> anyhow::Result<Vec<Replicated<Vec<u8>>>> {
     let mut all = Vec::new();
     for mesh in &region.meshes {
-        all.push(mesh.held("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?);
+        all.push(mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?);
     }
     Ok(all)
 }
@@ -188,7 +188,7 @@ async fn copy_rate(from: &Region, to: &mut Region, entries: u64) -> anyhow::Resu
     to.add_gateway(0, from).await?;
     while there.iter().any(|held| held.len() as u64 != entries) {
         if began.elapsed() > PATIENCE {
-            let lengths: Vec<_> = there.iter().map(Held::len).collect();
+            let lengths: Vec<_> = there.iter().map(Replicated::len).collect();
             bail!("{lengths:?} of {entries} values arrived");
         }
         sleep(Duration::from_millis(10)).await;

@@ -87,8 +87,8 @@ pub(crate) use held::Planted as HeldPlanted;
 #[cfg(feature = "postcard")]
 pub use held::Postcard;
 pub use held::{
-    Codec, CodecError, Held, HeldBuilder, HeldError, HeldMaps, HeldMeta, HeldState, HeldWrite,
-    Pages, Past, Raw, RecordId, Snapshot, check_join,
+    Codec, CodecError, Pages, Past, Raw, RecordId, Replicated, ReplicatedBuilder, ReplicatedError,
+    ReplicatedMaps, ReplicatedMeta, ReplicatedState, ReplicatedWrite, Snapshot, check_join,
 };
 #[cfg(feature = "regions")]
 pub(crate) use held::{Comparing, Pieces, answer, is_version};

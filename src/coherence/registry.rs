@@ -29,7 +29,7 @@ use weft_proto::wire::record::RecordKind;
 use super::error::{CacheError, NAMESPACES_MAX, NamespaceError};
 use super::group::GroupKey;
 use super::handle::Figure;
-use super::held::{HeldState, Spaces};
+use super::held::{ReplicatedState, Spaces};
 use super::housekeeper::Housekeeper;
 use super::questions::Question;
 use super::queue::Outgoing;
@@ -351,7 +351,7 @@ impl Registry {
     }
 
     /// How each of them stands.
-    pub(crate) fn held(&self) -> Vec<(String, HeldState)> {
+    pub(crate) fn held(&self) -> Vec<(String, ReplicatedState)> {
         self.spaces.states()
     }
 

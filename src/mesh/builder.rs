@@ -156,7 +156,7 @@ impl MeshBuilder {
 
     /// Sends this peer's invalidations and writes of some keys to some regions only, where gateways carry the namespace. Call it for
     /// each rule: the most special one that matches a key decides, and of equal ones the first. Tags, prefixes, patterns and cascades go
-    /// wherever any key of the namespace may. Leases, messages and [held](crate::Held) values go to all. Default: all regions.
+    /// wherever any key of the namespace may. Leases, messages and [held](crate::Replicated) values go to all. Default: all regions.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scopes.push(scope);

@@ -22,8 +22,8 @@ pub use self::readiness::Gate;
 use self::readiness::Readiness;
 use crate::coherence::{
     AckError, AckEvents, Acked, Acks, Cache, CacheBuilder, CacheError, Codec, ConsistencyToken,
-    HeldBuilder, HeldState, Invalidate, Lease, Message, Missing, Named, PublishError, Publisher,
-    Registry, Scope, Target, acks_of,
+    Invalidate, Lease, Message, Missing, Named, PublishError, Publisher, Registry,
+    ReplicatedBuilder, ReplicatedState, Scope, Target, acks_of,
 };
 pub use crate::directory::InvalidFact;
 use crate::log;
@@ -33,8 +33,8 @@ use crate::run::{LOOP_FAILED, Running};
 pub use crate::run::{Multicast, StartError};
 use crate::view::View;
 pub use crate::view::{
-    Family, Flushes, HealthRules, HeldFigures, HorizonPolicy, HorizonStatus, Member, MemberState,
-    MetricKind, Metrics, MulticastStatus, OperationStats, Sample, SocketStatus, Status,
+    Family, Flushes, HealthRules, HorizonPolicy, HorizonStatus, Member, MemberState, MetricKind,
+    Metrics, MulticastStatus, OperationStats, ReplicatedMetrics, Sample, SocketStatus, Status,
     StreamState, StreamStatus, Traffic,
 };
 use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
@@ -158,14 +158,14 @@ impl Mesh {
     }
 
     /// Sets up a namespace whose values the mesh itself holds, with no store behind it: see
-    /// [`Held`](crate::Held). All peers write them with the same codec.
-    pub fn held<V>(&self, namespace: &str, codec: impl Codec<V>) -> HeldBuilder<V>
+    /// [`Replicated`](crate::Replicated). All peers write them with the same codec.
+    pub fn replicated<V>(&self, namespace: &str, codec: impl Codec<V>) -> ReplicatedBuilder<V>
     where
         V: Clone + Send + Sync + 'static,
     {
         let Inner { registry, publisher, .. } = &*self.inner;
         let (registry, publisher) = (Arc::clone(registry), publisher.clone());
-        HeldBuilder::new(namespace, Arc::new(codec), registry, publisher)
+        ReplicatedBuilder::new(namespace, Arc::new(codec), registry, publisher)
     }
 
     /// Invalidates a key everywhere, also where this process has no cache of the namespace. Nothing
@@ -314,9 +314,9 @@ impl Mesh {
         self.inner.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn held_figures(&self) -> Vec<HeldFigures> {
+    fn held_figures(&self) -> Vec<ReplicatedMetrics> {
         let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
-        let figures = |(namespace, state): (String, HeldState)| HeldFigures {
+        let figures = |(namespace, state): (String, ReplicatedState)| ReplicatedMetrics {
             namespace,
             is_whole: state.is_whole,
             entries: count(state.entries),

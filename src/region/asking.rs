@@ -18,7 +18,7 @@ use weft_proto::limits::LABEL_BYTES_MAX;
 use super::freshness::{Claims, Freshness};
 use super::known::{Known, LiveGateway, NAMESPACE};
 use super::progress::Inquiry;
-use crate::coherence::{Behind, CacheBuilder, ConsistencyToken, HeldError, ask};
+use crate::coherence::{Behind, CacheBuilder, ConsistencyToken, ReplicatedError, ask};
 use crate::mesh::Mesh;
 
 /// How often gateways are asked.
@@ -93,8 +93,8 @@ impl Mesh {
     /// What can be known here of other regions. Needs [gateways](crate::Gateway) in this one, and to be called in a tokio runtime.
     ///
     /// # Errors
-    /// [`HeldError`]: this peer can't hold what gateways say.
-    pub async fn regions(&self) -> Result<Regions, HeldError> {
+    /// [`ReplicatedError`]: this peer can't hold what gateways say.
+    pub async fn regions(&self) -> Result<Regions, ReplicatedError> {
         Ok(Regions::new(self, Known::open(self).await?))
     }
 }
@@ -184,8 +184,8 @@ impl Regions {
     /// the log of the other one by then is made up for, as after a cut of the link.
     ///
     /// # Errors
-    /// [`HeldError`]: the gateways can't be told.
-    pub async fn pause(&self, region: &str, pauses: bool) -> Result<(), HeldError> {
+    /// [`ReplicatedError`]: the gateways can't be told.
+    pub async fn pause(&self, region: &str, pauses: bool) -> Result<(), ReplicatedError> {
         self.known.pause(region, pauses).await
     }
 

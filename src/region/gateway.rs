@@ -27,7 +27,7 @@ use super::asking::Regions;
 use super::import::{Importer, Positions};
 use super::known::{Known, LiveGateway};
 use super::status::{Figures, GatewayStatus, RegionStatus};
-use crate::coherence::HeldError;
+use crate::coherence::ReplicatedError;
 use crate::mesh::{InvalidName, Key, Mesh};
 
 mod answers;
@@ -54,7 +54,7 @@ pub enum GatewayError {
     },
     /// What gateways tell one another can't be held.
     #[error("can't share what is known of other regions")]
-    Known(#[from] HeldError),
+    Known(#[from] ReplicatedError),
     /// A link with the own region.
     #[error("region {0:?} has a link with itself")]
     Itself(String),

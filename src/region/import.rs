@@ -25,7 +25,8 @@ use super::freshness::{Carriers, Freshness, Moments};
 use super::known::Known;
 use super::{Carried, only_drops};
 use crate::coherence::{
-    ConsistencyToken, HeldError, Outgoing, PublishError, Publisher, Registry, is_version, pass_on,
+    ConsistencyToken, Outgoing, PublishError, Publisher, Registry, ReplicatedError, is_version,
+    pass_on,
 };
 
 /// How long it may take until what an earlier importer had published is applied here.
@@ -256,7 +257,7 @@ pub(crate) enum NotTaken {
     #[error(transparent)]
     Publish(#[from] PublishError),
     #[error(transparent)]
-    Known(#[from] HeldError),
+    Known(#[from] ReplicatedError),
 }
 
 impl Carried {

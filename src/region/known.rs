@@ -12,7 +12,7 @@ use weft_proto::id::{Label, PeerId, PeerName};
 use weft_proto::rng::mix;
 
 use super::routes::{Path, routes};
-use crate::coherence::{Asked, Figure, Held, HeldError, Raw};
+use crate::coherence::{Asked, Figure, Raw, Replicated, ReplicatedError};
 use crate::mesh::Mesh;
 use crate::view::MemberState;
 
@@ -23,7 +23,7 @@ pub(super) const STANDS: Duration = Duration::from_secs(30);
 
 /// See the module.
 #[derive(Clone)]
-pub(crate) struct Known(Held<Vec<u8>>);
+pub(crate) struct Known(Replicated<Vec<u8>>);
 
 /// The regions that a gateway has links with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,13 +58,13 @@ fn joined(names: &BTreeSet<String>) -> String {
 }
 
 impl Known {
-    pub(super) async fn open(mesh: &Mesh) -> Result<Self, HeldError> {
-        mesh.held(NAMESPACE, Raw).open().await.map(Self)
+    pub(super) async fn open(mesh: &Mesh) -> Result<Self, ReplicatedError> {
+        mesh.replicated(NAMESPACE, Raw).open().await.map(Self)
     }
 
     /// In a namespace that is held already.
     #[cfg(feature = "planted")]
-    pub(crate) const fn of(held: Held<Vec<u8>>) -> Self {
+    pub(crate) const fn of(held: Replicated<Vec<u8>>) -> Self {
         Self(held)
     }
 
@@ -83,14 +83,18 @@ impl Known {
     }
 
     /// A gateway says with which regions it has links; it has to be said again while that [stands](STANDS).
-    pub(super) async fn set_links(&self, gateway: &str, links: &Links) -> Result<(), HeldError> {
+    pub(super) async fn set_links(
+        &self,
+        gateway: &str,
+        links: &Links,
+    ) -> Result<(), ReplicatedError> {
         let lines = [&links.connected, &links.cut, &links.carried].map(joined);
         let text = lines.join("\n");
         self.0.set(links_key(gateway), &text.into_bytes()).ttl(STANDS).await
     }
 
     /// It is one no more.
-    pub(super) async fn forget(&self, gateway: &str) -> Result<(), HeldError> {
+    pub(super) async fn forget(&self, gateway: &str) -> Result<(), ReplicatedError> {
         self.0.delete(links_key(gateway)).await
     }
 
@@ -151,7 +155,7 @@ impl Known {
         !self.text(paused_key(region)).is_empty()
     }
 
-    pub(super) async fn pause(&self, region: &str, pauses: bool) -> Result<(), HeldError> {
+    pub(super) async fn pause(&self, region: &str, pauses: bool) -> Result<(), ReplicatedError> {
         if pauses {
             self.0.set(paused_key(region), &b"paused".to_vec()).await
         } else {
@@ -164,7 +168,11 @@ impl Known {
         self.text(position_key(region))
     }
 
-    pub(super) async fn set_position(&self, region: &Label, text: String) -> Result<(), HeldError> {
+    pub(super) async fn set_position(
+        &self,
+        region: &Label,
+        text: String,
+    ) -> Result<(), ReplicatedError> {
         self.0.set(position_key(region), &text.into_bytes()).await
     }
 }

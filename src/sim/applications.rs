@@ -7,17 +7,18 @@ use super::options::PeerAt;
 use super::process::Process;
 use super::world::Sim;
 use crate::coherence::{
-    Acked, Codec, ConsistencyToken, Held, HeldBuilder, HeldError, Message, PublishError, Raw,
+    Acked, Codec, ConsistencyToken, Message, PublishError, Raw, Replicated, ReplicatedBuilder,
+    ReplicatedError,
 };
 
 impl Sim {
-    /// A namespace that a peer holds, as [`Mesh::held`](crate::Mesh::held) and `open` give it, but at once: it may
+    /// A namespace that a peer holds, as [`Mesh::replicated`](crate::Mesh::replicated) and `open` give it, but at once: it may
     /// have nothing yet.
     ///
     /// # Panics
     /// When the name is not valid.
-    pub fn held(&mut self, at: PeerAt, name: &str, limit: usize) -> Held<Vec<u8>> {
-        let open = |builder: HeldBuilder<_>| builder.limit_bytes(limit).begin();
+    pub fn replicated(&mut self, at: PeerAt, name: &str, limit: usize) -> Replicated<Vec<u8>> {
+        let open = |builder: ReplicatedBuilder<_>| builder.limit_bytes(limit).begin();
         self.hold(at, name, Raw, open).expect("a valid namespace")
     }
 
@@ -25,14 +26,14 @@ impl Sim {
     ///
     /// # Errors
     /// When that can't be taken up.
-    pub fn held_from(
+    pub fn replicated_from(
         &mut self,
         at: PeerAt,
         name: &str,
         limit: usize,
         path: &Path,
-    ) -> Result<Held<Vec<u8>>, HeldError> {
-        let open = |builder: HeldBuilder<_>| builder.limit_bytes(limit).restore(path).begin();
+    ) -> Result<Replicated<Vec<u8>>, ReplicatedError> {
+        let open = |builder: ReplicatedBuilder<_>| builder.limit_bytes(limit).restore(path).begin();
         self.hold(at, name, Raw, open)
     }
 
@@ -42,11 +43,11 @@ impl Sim {
         at: PeerAt,
         name: &str,
         codec: impl Codec<V>,
-        open: impl FnOnce(HeldBuilder<V>) -> R,
+        open: impl FnOnce(ReplicatedBuilder<V>) -> R,
     ) -> R {
         let process = &self.processes[at.0];
         let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
-        let opened = open(HeldBuilder::new(name, Arc::new(codec), registry, publisher));
+        let opened = open(ReplicatedBuilder::new(name, Arc::new(codec), registry, publisher));
         self.turn_soon(at);
         opened
     }

@@ -36,7 +36,7 @@ use super::draw::Draw;
 use super::options::{Note, PeerAt, StartOptions};
 use super::random_run::QUEUE_AMPLE;
 use super::world::Sim;
-use crate::coherence::{Cache, Held, Reservation};
+use crate::coherence::{Cache, Replicated, Reservation};
 use crate::region::{
     Carried, Claims, Exporter, Frames, Importer, Known, Neighbour, Source, age_here, fresh,
     in_frames,
@@ -116,7 +116,7 @@ struct Region {
     /// By process.
     caches: Vec<Cache<u32>>,
     /// Values that there is no source of.
-    carts: Vec<Held<Vec<u8>>>,
+    carts: Vec<Replicated<Vec<u8>>>,
     importers: Vec<Importer>,
     /// By process and other region.
     claims: Vec<[Claims; REGIONS_MAX]>,
@@ -226,7 +226,7 @@ impl Region {
         let names = [NAMESPACE, values::NAMESPACE].map(ToOwned::to_owned);
         let carried =
             Arc::new(Carried::new(self.name.clone(), names.into(), publisher.hasher().clone()));
-        let known = Known::of(self.sim.held(at, "weft.regions", HELD_BYTES));
+        let known = Known::of(self.sim.replicated(at, "weft.regions", HELD_BYTES));
         self.importers.push(Importer {
             registry,
             publisher,
@@ -236,7 +236,7 @@ impl Region {
             moments: Arc::default(),
             planted,
         });
-        self.carts.push(self.sim.held(at, values::NAMESPACE, values::HELD_BYTES));
+        self.carts.push(self.sim.replicated(at, values::NAMESPACE, values::HELD_BYTES));
         self.claims.push(Default::default());
         self.known.push([(BootTime::ZERO, Duration::ZERO); REGIONS_MAX]);
         // Some say which keys they mean, and some only their hashes.

@@ -64,7 +64,7 @@ macro_rules! metrics {
             /// What is [shown](crate::Cache::show_figures) with those of each cache.
             pub figures: Vec<(String, Vec<(&'static str, u64, &'static str)>)>,
             /// What each held namespace takes.
-            pub held: Vec<HeldFigures>,
+            pub held: Vec<ReplicatedMetrics>,
             /// How long publishers waited that found the queue full.
             #[cfg_attr(feature = "serde", serde(skip))]
             pub publish_wait_times: Times,
@@ -200,7 +200,7 @@ metrics! {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
-pub struct HeldFigures {
+pub struct ReplicatedMetrics {
     /// Its name.
     pub namespace: String,
     /// Whether it has all values, as far as it knows.
@@ -211,9 +211,9 @@ pub struct HeldFigures {
     pub bytes: u64,
     /// How many there may be.
     pub limit: u64,
-    /// See [`HeldState::conflicts`](crate::HeldState::conflicts).
+    /// See [`ReplicatedState::conflicts`](crate::ReplicatedState::conflicts).
     pub conflicts: u64,
-    /// See [`HeldState::ignored`](crate::HeldState::ignored).
+    /// See [`ReplicatedState::ignored`](crate::ReplicatedState::ignored).
     pub ignored: u64,
 }
 
@@ -222,8 +222,8 @@ impl Metrics {
         if self.held.is_empty() {
             return Vec::new();
         }
-        let family = |kind, name, help, value: fn(&HeldFigures) -> u64| {
-            let sample = |held: &HeldFigures| {
+        let family = |kind, name, help, value: fn(&ReplicatedMetrics) -> u64| {
+            let sample = |held: &ReplicatedMetrics| {
                 (vec![("namespace", held.namespace.clone())], to_f64(value(held)))
             };
             let samples = self.held.iter().map(sample).collect();

@@ -8,7 +8,7 @@ mod operations;
 mod status;
 
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
-pub use self::metrics::{Family, HeldFigures, MetricKind, Metrics, Sample, Traffic};
+pub use self::metrics::{Family, MetricKind, Metrics, ReplicatedMetrics, Sample, Traffic};
 pub use self::operations::{HealthRules, OperationStats};
 pub(crate) use self::status::View;
 pub use self::status::{

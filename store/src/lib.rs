@@ -16,7 +16,7 @@
 
 /// The documentation's Rust is compiled with the examples'.
 #[cfg(all(doctest, feature = "postgres"))]
-#[doc = include_str!("../../docs/stores.md")]
+#[doc = include_str!("../../docs/guide/stores.md")]
 struct Stores;
 
 mod cache;

@@ -49,16 +49,17 @@ mod tests {
 
     use super::*;
     use weft::Metrics;
-    use weft::{CacheStats, HeldFigures};
+    use weft::{CacheStats, ReplicatedMetrics};
 
-    /// What `docs/metrics.md` lists.
-    const DOCUMENT: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md"));
+    /// What `docs/reference/metrics.md` lists.
+    const DOCUMENT: &str =
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md"));
 
     /// Everything that a process with a cache can show.
     fn all_families() -> Vec<Family> {
         let mut metrics = Metrics::default();
         metrics.caches = vec![("users".to_owned(), CacheStats::default())];
-        metrics.held = vec![HeldFigures::default()];
+        metrics.held = vec![ReplicatedMetrics::default()];
         for by_reason in [
             &mut metrics.flushes,
             &mut metrics.drops,

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::middleware::from_fn;
 use axum::routing::{get, post};
 use tokio::sync::{OnceCell, Semaphore};
-use weft::{Gateway, GatewayStatus, HeldError, Mesh, Regions};
+use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
 use super::error::ApiError;
 use super::guard::Guard;
@@ -46,7 +46,7 @@ impl Admin {
     }
 
     /// What the gateways of this region say of others.
-    pub(super) async fn regions(&self) -> Result<&Regions, HeldError> {
+    pub(super) async fn regions(&self) -> Result<&Regions, ReplicatedError> {
         self.regions.get_or_try_init(|| self.mesh.regions()).await
     }
 

@@ -20,7 +20,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tracing::{error, info};
-use weft::{Held, HeldError, HeldWrite, Mesh, PublishError, Raw};
+use weft::{Mesh, PublishError, Raw, Replicated, ReplicatedError, ReplicatedWrite};
 
 use super::error::ApiError;
 use super::guard::Known;
@@ -41,7 +41,7 @@ const ACKED_TIMEOUT: Duration = PUBLISH_TIMEOUT.checked_sub(Duration::from_secs(
 const WRITES_MAX: u32 = 65_536;
 
 /// A namespace, or why it can't be held, once that is known.
-type Outcome = OnceLock<Result<Held<Vec<u8>>, String>>;
+type Outcome = OnceLock<Result<Replicated<Vec<u8>>, String>>;
 
 /// The namespaces that the agent was told to hold, and those of them that it holds already.
 #[derive(Clone, Debug)]
@@ -85,7 +85,7 @@ impl Namespaces {
         for name in all.all.keys() {
             let (all, mesh, name) = (all.clone(), mesh.clone(), name.clone());
             tokio::spawn(async move {
-                let mut held = mesh.held(&name, Raw).limit_bytes(limit);
+                let mut held = mesh.replicated(&name, Raw).limit_bytes(limit);
                 if let Some(dir) = &all.dir {
                     held = held.restore(file_of(dir, &name));
                 }
@@ -190,13 +190,16 @@ impl Namespaces {
     }
 
     /// A namespace for a write, which is under way for as long as the permit is kept.
-    fn for_write(&self, name: &str) -> Result<(&Held<Vec<u8>>, SemaphorePermit<'_>), ApiError> {
+    fn for_write(
+        &self,
+        name: &str,
+    ) -> Result<(&Replicated<Vec<u8>>, SemaphorePermit<'_>), ApiError> {
         let held = self.get(name)?;
         let refused = |_| ApiError::unavailable("this agent leaves, and writes nothing any more");
         Ok((held, self.writes.try_acquire().map_err(refused)?))
     }
 
-    fn get(&self, name: &str) -> Result<&Held<Vec<u8>>, ApiError> {
+    fn get(&self, name: &str) -> Result<&Replicated<Vec<u8>>, ApiError> {
         let held = self.all.get(name).ok_or_else(|| {
             let message = format!("this agent does not hold {name:?}: start it with --held {name}");
             ApiError::new(StatusCode::NOT_FOUND, message)
@@ -208,15 +211,15 @@ impl Namespaces {
     }
 }
 
-fn refusal(error: &HeldError) -> ApiError {
+fn refusal(error: &ReplicatedError) -> ApiError {
     match error {
-        HeldError::TooLong { .. }
-        | HeldError::KeyLength { .. }
-        | HeldError::Ttl { .. }
-        | HeldError::Publish(PublishError::TagLength { .. } | PublishError::TooManyTags { .. }) => {
-            ApiError::bad_request(error.to_string())
-        }
-        HeldError::Full { .. } => {
+        ReplicatedError::TooLong { .. }
+        | ReplicatedError::KeyLength { .. }
+        | ReplicatedError::Ttl { .. }
+        | ReplicatedError::Publish(
+            PublishError::TagLength { .. } | PublishError::TooManyTags { .. },
+        ) => ApiError::bad_request(error.to_string()),
+        ReplicatedError::Full { .. } => {
             ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
         }
         _ => ApiError::unavailable(error.to_string()),
@@ -277,12 +280,12 @@ pub(super) async fn set(
         Some(millis) => write = write.ttl(Duration::from_millis(millis)),
         None => {}
     }
-    write = tags.iter().fold(write, HeldWrite::tag);
+    write = tags.iter().fold(write, ReplicatedWrite::tag);
     let timeout = timeout_ms.map_or(ACKED_TIMEOUT, Duration::from_millis).min(ACKED_TIMEOUT);
     write = write.acked(acked.unwrap_or_default()).timeout(timeout);
     let done = timeout_at(Instant::now() + PUBLISH_TIMEOUT, write.into_future()).await;
     let acked_only = match done {
-        Ok(Err(HeldError::Uncopied { holders, .. })) => Some(holders),
+        Ok(Err(ReplicatedError::Uncopied { holders, .. })) => Some(holders),
         done => written(done).map(|()| None)?,
     };
     Ok(Json(WrittenAnswer { schema: SCHEMA, written: 1, acked_only }))
@@ -323,7 +326,7 @@ pub(super) async fn delete(
     Ok(Json(WrittenAnswer { schema: SCHEMA, written, acked_only: None }))
 }
 
-fn written(done: Result<Result<(), HeldError>, Elapsed>) -> Result<(), ApiError> {
+fn written(done: Result<Result<(), ReplicatedError>, Elapsed>) -> Result<(), ApiError> {
     let late = "it was not done in time, and may happen yet: the publish queue is full";
     let done = done.map_err(|_| ApiError::unavailable(late))?;
     done.map_err(|error| refusal(&error))

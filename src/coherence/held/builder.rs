@@ -10,11 +10,11 @@ use weft_cache::sync::woken;
 use weft_proto::id::{Boot, Origin, PeerId};
 
 use super::codec::Codec;
-use super::error::HeldError;
-use super::handle::{Held, Inner};
+use super::error::ReplicatedError;
+use super::handle::{Inner, Replicated};
 use super::history::History;
 use super::map::Map;
-use super::maps::HeldMaps;
+use super::maps::ReplicatedMaps;
 use super::merge::Merge;
 use super::share::Own;
 use super::snapshot::{Noted, restore};
@@ -35,9 +35,9 @@ const READY_VALUES_DEFAULT: usize = 16_384;
 /// The name of a codec, or of a merge: a word.
 const NAME_BYTES_MAX: usize = 32;
 
-/// Sets up a held namespace; from [`Mesh::held`](crate::Mesh::held).
+/// Sets up a held namespace; from [`Mesh::replicated`](crate::Mesh::replicated).
 #[must_use = "nothing is held before open()"]
-pub struct HeldBuilder<V> {
+pub struct ReplicatedBuilder<V> {
     name: String,
     codec: Arc<dyn Codec<V>>,
     merge: Merge<V>,
@@ -49,7 +49,7 @@ pub struct HeldBuilder<V> {
     publisher: Publisher,
 }
 
-impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
+impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     pub(crate) fn new(
         name: &str,
         codec: Arc<dyn Codec<V>>,
@@ -95,7 +95,7 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let mesh = weft::Mesh::standalone("shop").start().await?;
-    /// let visits = mesh.held("visits", weft::Raw).fold("sum", |old: u64, new| old + new).open().await?;
+    /// let visits = mesh.replicated("visits", weft::Raw).fold("sum", |old: u64, new| old + new).open().await?;
     /// visits.set("home", &10).await?;
     /// visits.set("home", &5).await?; // on any peer
     /// assert_eq!(visits.get("home")?, Some(15));
@@ -127,13 +127,13 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
     }
 
     /// Keeps what keys were before, on this peer: of each so many versions, in so many bytes altogether, with 150 for
-    /// each version; the oldest go first. See [`Held::history`] and [`Held::at`]. Merged values have none.
+    /// each version; the oldest go first. See [`Replicated::history`] and [`Replicated::at`]. Merged values have none.
     pub const fn history(mut self, versions: usize, bytes: usize) -> Self {
         self.history = Some((versions, bytes));
         self
     }
 
-    /// Takes up a [snapshot](Held::snapshot) first, if there is a file of this name. What others have that is newer,
+    /// Takes up a [snapshot](Replicated::snapshot) first, if there is a file of this name. What others have that is newer,
     /// or have deleted since, is as they have it: so after an end of all holders each may take up its own.
     pub fn restore(mut self, path: impl Into<PathBuf>) -> Self {
         self.restored = Some(path.into());
@@ -145,10 +145,10 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
     /// have no effect.
     ///
     /// # Errors
-    /// [`HeldError::Namespace`], [`HeldError::NameLength`], [`HeldError::Terms`], [`HeldError::Limit`],
-    /// [`HeldError::Snapshot`], [`HeldError::Over`]. Nothing is held then.
-    pub async fn open(self) -> Result<Held<V>, HeldError> {
-        self.settle().await.map(Held::new)
+    /// [`ReplicatedError::Namespace`], [`ReplicatedError::NameLength`], [`ReplicatedError::Terms`], [`ReplicatedError::Limit`],
+    /// [`ReplicatedError::Snapshot`], [`ReplicatedError::Over`]. Nothing is held then.
+    pub async fn open(self) -> Result<Replicated<V>, ReplicatedError> {
+        self.settle().await.map(Replicated::new)
     }
 
     /// As [`open`](Self::open), for keys that have fields with a value each: maps and sets. It takes the place of
@@ -156,19 +156,19 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub async fn open_maps(mut self) -> Result<HeldMaps<V>, HeldError> {
+    pub async fn open_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
         self.merge = Merge::Fields;
-        self.settle().await.map(HeldMaps::new)
+        self.settle().await.map(ReplicatedMaps::new)
     }
 
-    async fn settle(self) -> Result<Arc<Inner<V>>, HeldError> {
+    async fn settle(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
         let inner = if let Some(path) = self.restored.clone() {
             // Gigabytes may take seconds to read.
             let (done, begun) = oneshot::channel();
             let thread = std::thread::Builder::new().name("weft-restore".to_owned());
             let started = thread.spawn(move || drop(done.send(self.begin_inner())));
-            started.map_err(|error| HeldError::Snapshot { path, error })?;
-            woken(begun).await.map_err(|_| HeldError::Over)??
+            started.map_err(|error| ReplicatedError::Snapshot { path, error })?;
+            woken(begun).await.map_err(|_| ReplicatedError::Over)??
         } else {
             self.begin_inner()?
         };
@@ -181,30 +181,30 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
 
     /// As [`open`](Self::open), without waiting.
     #[cfg(feature = "sim")]
-    pub(crate) fn begin(self) -> Result<Held<V>, HeldError> {
-        self.begin_inner().map(Held::new)
+    pub(crate) fn begin(self) -> Result<Replicated<V>, ReplicatedError> {
+        self.begin_inner().map(Replicated::new)
     }
 
     /// As [`open_maps`](Self::open_maps), without waiting.
     #[cfg(feature = "planted")]
-    pub(crate) fn begin_maps(mut self) -> Result<HeldMaps<V>, HeldError> {
+    pub(crate) fn begin_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
         self.merge = Merge::Fields;
-        self.begin_inner().map(HeldMaps::new)
+        self.begin_inner().map(ReplicatedMaps::new)
     }
 
     /// How the values are written and merged, for others to compare.
-    fn terms(&self) -> Result<String, HeldError> {
+    fn terms(&self) -> Result<String, ReplicatedError> {
         let (codec, (word, merge)) = (self.codec.name(), self.merge.terms());
         let max = NAME_BYTES_MAX;
         for name in [codec].into_iter().chain(merge) {
             if !(1..=max).contains(&name.len()) {
-                return Err(HeldError::NameLength { len: name.len(), max });
+                return Err(ReplicatedError::NameLength { len: name.len(), max });
             }
         }
         Ok([codec, word, merge.unwrap_or_default()].concat())
     }
 
-    fn begin_inner(self) -> Result<Arc<Inner<V>>, HeldError> {
+    fn begin_inner(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
         let terms = self.terms()?;
         let Self { name, codec, merge, limit, ready_values, history, .. } = self;
         let Self { restored, registry, publisher, .. } = self;
@@ -217,7 +217,7 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
         if let Some(path) = restored.filter(|path| path.exists()) {
             let (into, now) = ((&map, &*terms), registry.time().now().as_nanos());
             noted = restore(&path, publisher.hasher(), into, now)
-                .map_err(|error| HeldError::Snapshot { path, error })?;
+                .map_err(|error| ReplicatedError::Snapshot { path, error })?;
         }
         let standing = if is_alone { Standing::Whole } else { Standing::Copying };
         let make = || Space {
@@ -241,7 +241,7 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
         let opened = registry.spaces().open(ready.name(), make);
         if opened.space.terms != terms {
             let (peer, theirs) = ("this process".to_owned(), opened.space.terms.clone());
-            return Err(HeldError::Terms { peer, theirs, ours: terms });
+            return Err(ReplicatedError::Terms { peer, theirs, ours: terms });
         }
         publisher.wake();
         let place = Place { opened, publisher, registry };
@@ -249,8 +249,8 @@ impl<V: Clone + Send + Sync + 'static> HeldBuilder<V> {
     }
 }
 
-impl<V> fmt::Debug for HeldBuilder<V> {
+impl<V> fmt::Debug for ReplicatedBuilder<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HeldBuilder").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("ReplicatedBuilder").field("name", &self.name).finish_non_exhaustive()
     }
 }

@@ -12,7 +12,7 @@ use crate::coherence::error::{CacheError, PublishError};
 /// A call of a held namespace failed. Each says whether anything was changed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
-pub enum HeldError {
+pub enum ReplicatedError {
     /// The namespace can't be opened: its name is not valid, or a cache here has it.
     #[error(transparent)]
     Namespace(#[from] CacheError),

@@ -9,15 +9,15 @@ use futures_util::future::try_join_all;
 
 use super::change::Expected;
 use super::codec::Codec;
-use super::error::HeldError;
+use super::error::ReplicatedError;
 use super::history::{Past, time_of, version_at};
 use super::map::{Entry, LEAVES, NEVER, hashes_of};
 use super::merge::Merge;
-use super::meta::HeldMeta;
+use super::meta::ReplicatedMeta;
 use super::share::Own;
 use super::snapshot::Snapshot;
-use super::space::{HeldState, Space, Standing};
-use super::write::{HeldWrite, Made, Place, Shares, What};
+use super::space::{ReplicatedState, Space, Standing};
+use super::write::{Made, Place, ReplicatedWrite, Shares, What};
 use crate::coherence::entry_options::EntryOptions;
 use crate::coherence::handle::Cache;
 #[cfg(feature = "regions")]
@@ -41,7 +41,7 @@ pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let mesh = weft::Mesh::standalone("shop").start().await?;
-/// let greetings: weft::Held<String> = mesh.held("greetings", weft::Raw).open().await?;
+/// let greetings: weft::Replicated<String> = mesh.replicated("greetings", weft::Raw).open().await?;
 /// greetings.set("ann", &"hello".to_owned()).await?;
 /// assert_eq!(greetings.get("ann")?.as_deref(), Some("hello"));
 /// greetings.delete("ann").await?;
@@ -49,17 +49,17 @@ pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-pub struct Held<V: Clone + Send + Sync + 'static> {
+pub struct Replicated<V: Clone + Send + Sync + 'static> {
     inner: Arc<Inner<V>>,
 }
 
-impl<V: Clone + Send + Sync + 'static> fmt::Debug for Held<V> {
+impl<V: Clone + Send + Sync + 'static> fmt::Debug for Replicated<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Held").field("state", &self.state()).finish_non_exhaustive()
+        f.debug_struct("Replicated").field("state", &self.state()).finish_non_exhaustive()
     }
 }
 
-impl<V: Clone + Send + Sync + 'static> Held<V> {
+impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     pub(super) const fn new(inner: Arc<Inner<V>>) -> Self {
         Self { inner }
     }
@@ -67,8 +67,8 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     /// The value of `key`. Never waits, and asks no other peer.
     ///
     /// # Errors
-    /// [`HeldError::Decode`] when what is there was written by another program, [`HeldError::Over`].
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, HeldError> {
+    /// [`ReplicatedError::Decode`] when what is there was written by another program, [`ReplicatedError::Over`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicatedError> {
         let key = key.as_ref();
         match self.inner.ready.get(key) {
             Some(value) => Ok(Some(value)),
@@ -77,7 +77,7 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     }
 
     /// The value as it was written, read and kept ready.
-    fn look_up(&self, key: &[u8]) -> Result<Option<V>, HeldError> {
+    fn look_up(&self, key: &[u8]) -> Result<Option<V>, ReplicatedError> {
         let inner = &*self.inner;
         // Before the map is asked: should the value change meanwhile, this one is not stored.
         let reservation = inner.ready.reserve(key);
@@ -103,7 +103,7 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
         &self,
         key: impl AsRef<[u8]>,
         read: impl FnOnce(&V) -> R,
-    ) -> Result<Option<R>, HeldError> {
+    ) -> Result<Option<R>, ReplicatedError> {
         let (key, mut read) = (key.as_ref(), Some(read));
         let mut show = |value: &V| read.take().map(|read| read(value));
         match self.inner.ready.with(key, |entry| show(entry.value())) {
@@ -113,8 +113,8 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     }
 
     /// Sets the value of `key`, or merges it into what is there, where the namespace
-    /// [joins](crate::HeldBuilder::join) or [folds](crate::HeldBuilder::fold) values. Nothing happens until it is awaited.
-    pub fn set(&self, key: impl AsRef<[u8]>, value: &V) -> HeldWrite<'_> {
+    /// [joins](crate::ReplicatedBuilder::join) or [folds](crate::ReplicatedBuilder::fold) values. Nothing happens until it is awaited.
+    pub fn set(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
         let inner = &*self.inner;
         let is_fold = match &inner.merge {
             Merge::Newest | Merge::Fields => return self.reset(key, value),
@@ -129,15 +129,15 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
             let (old, new) = (inner.read(&replaced)?, value.clone());
             let merged = inner.merge.all(old.into_iter().chain([new]))?;
             let value = merged.map(|value| inner.codec.encode(&value)).transpose();
-            Ok(Made { value: value.map_err(HeldError::Encode)?, replaced, is_merged: true })
+            Ok(Made { value: value.map_err(ReplicatedError::Encode)?, replaced, is_merged: true })
         };
         inner.write(key.as_ref(), Ok(What::Shares(Shares::new(make))))
     }
 
     /// Sets the value of `key`, and merges nothing: of what this peer shows, nothing stays. Nothing happens until it
     /// is awaited.
-    pub fn reset(&self, key: impl AsRef<[u8]>, value: &V) -> HeldWrite<'_> {
-        let value = self.inner.codec.encode(value).map_err(HeldError::Encode);
+    pub fn reset(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
+        let value = self.inner.codec.encode(value).map_err(ReplicatedError::Encode);
         let what = value.map(|value| match self.inner.merge {
             Merge::Newest => What::Set(value),
             _ => What::Shares(Shares::instead_of_all(Some(value))),
@@ -147,7 +147,7 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
 
     /// Deletes `key`, whether it has a value or not. What others add to a value at the same time stays. Nothing
     /// happens until it is awaited.
-    pub fn delete(&self, key: impl AsRef<[u8]>) -> HeldWrite<'_> {
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
         let what = match self.inner.merge {
             Merge::Newest => What::Delete,
             _ => What::Shares(Shares::instead_of_all(None)),
@@ -156,16 +156,16 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     }
 
     /// Deletes all that is there. Nothing happens until it is awaited.
-    pub fn clear(&self) -> HeldWrite<'_> {
+    pub fn clear(&self) -> ReplicatedWrite<'_> {
         self.inner.write(&[], Ok(What::Clear))
     }
 
-    /// Deletes each key whose value was set with this [tag](HeldWrite::tag), as far as it is here, and returns how
+    /// Deletes each key whose value was set with this [tag](ReplicatedWrite::tag), as far as it is here, and returns how
     /// many. It looks at all values, which takes a tenth of a second for a million.
     ///
     /// # Errors
-    /// [`HeldError`]. Some keys may be deleted, and the rest is not.
-    pub async fn delete_tag(&self, tag: impl AsRef<[u8]>) -> Result<usize, HeldError> {
+    /// [`ReplicatedError`]. Some keys may be deleted, and the rest is not.
+    pub async fn delete_tag(&self, tag: impl AsRef<[u8]>) -> Result<usize, ReplicatedError> {
         let (inner, tag) = (&*self.inner, tag.as_ref());
         let (map, mut deleted) = (inner.place.map()?, 0);
         for leaf in 0..LEAVES {
@@ -188,12 +188,12 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     /// stays, or both are merged.
     ///
     /// # Errors
-    /// [`HeldError`]. Nothing was changed, but for [`HeldError::Over`].
+    /// [`ReplicatedError`]. Nothing was changed, but for [`ReplicatedError::Over`].
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<V>) -> Option<V>,
-    ) -> Result<Option<V>, HeldError> {
+    ) -> Result<Option<V>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
         let hash = inner.place.publisher.hash(key).0;
         loop {
@@ -209,11 +209,11 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
         }
     }
 
-    /// What this peer showed for `key`, the newest first, as far as its [history](crate::HeldBuilder::history) goes.
+    /// What this peer showed for `key`, the newest first, as far as its [history](crate::ReplicatedBuilder::history) goes.
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub fn history(&self, key: impl AsRef<[u8]>) -> Result<Vec<Past<V>>, HeldError> {
+    pub fn history(&self, key: impl AsRef<[u8]>) -> Result<Vec<Past<V>>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
         let history = inner.place.map()?.history();
         let versions = history.map(|history| history.of(inner.place.publisher.hash(key).0, key));
@@ -227,17 +227,21 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     /// What `key` was at a moment, by the calendars of those who wrote it.
     ///
     /// # Errors
-    /// [`HeldError::Forgotten`] when the [history](crate::HeldBuilder::history) does not go back so far, and those of
+    /// [`ReplicatedError::Forgotten`] when the [history](crate::ReplicatedBuilder::history) does not go back so far, and those of
     /// [`get`](Self::get).
-    pub fn at(&self, key: impl AsRef<[u8]>, time: SystemTime) -> Result<Option<V>, HeldError> {
+    pub fn at(
+        &self,
+        key: impl AsRef<[u8]>,
+        time: SystemTime,
+    ) -> Result<Option<V>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
         let hash = inner.place.publisher.hash(key).0;
-        let history = inner.place.map()?.history().ok_or(HeldError::Forgotten)?;
+        let history = inner.place.map()?.history().ok_or(ReplicatedError::Forgotten)?;
         // What was written last, and not since, may have made room for others there.
         let mut found = inner.find(key)?;
         found.retain(|entry| entry.stamp.version <= version_at(time));
         if found.is_empty() {
-            let entry = history.at(hash, key, time).map_err(|()| HeldError::Forgotten)?;
+            let entry = history.at(hash, key, time).map_err(|()| ReplicatedError::Forgotten)?;
             found.extend(entry);
         }
         // By when it was to end, and how long ago that moment is.
@@ -251,10 +255,10 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     /// What there is to know of a value beside itself.
     ///
     /// # Errors
-    /// [`HeldError::Over`].
-    pub fn meta(&self, key: impl AsRef<[u8]>) -> Result<Option<HeldMeta>, HeldError> {
+    /// [`ReplicatedError::Over`].
+    pub fn meta(&self, key: impl AsRef<[u8]>) -> Result<Option<ReplicatedMeta>, ReplicatedError> {
         let entries = self.inner.find(key.as_ref())?;
-        Ok(HeldMeta::of(&entries, self.inner.place.now()))
+        Ok(ReplicatedMeta::of(&entries, self.inner.place.now()))
     }
 
     /// All keys that begin with `prefix`, and their values, a few at a time and in no order of use. What is written
@@ -269,18 +273,18 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
     }
 
     /// What this peer holds now, to be written to a file: there it outlives all holders, and
-    /// [`HeldBuilder::restore`](crate::HeldBuilder::restore) takes it up.
+    /// [`ReplicatedBuilder::restore`](crate::ReplicatedBuilder::restore) takes it up.
     ///
     /// ```no_run
-    /// # async fn example(carts: weft::Held<String>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(carts: weft::Replicated<String>) -> Result<(), Box<dyn std::error::Error>> {
     /// let snapshot = carts.snapshot().await?;
     /// tokio::task::spawn_blocking(move || snapshot.write_to("/var/lib/shop/carts")).await??;
     /// # Ok(()) }
     /// ```
     ///
     /// # Errors
-    /// [`HeldError::Over`].
-    pub async fn snapshot(&self) -> Result<Snapshot, HeldError> {
+    /// [`ReplicatedError::Over`].
+    pub async fn snapshot(&self) -> Result<Snapshot, ReplicatedError> {
         let Place { opened, publisher, registry } = &self.inner.place;
         self.inner.check(&opened.space.standing.borrow())?;
         let noted = self.inner.place.noted().await?;
@@ -302,7 +306,7 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
 
     /// How it stands.
     #[must_use]
-    pub fn state(&self) -> HeldState {
+    pub fn state(&self) -> ReplicatedState {
         self.inner.place.space().state()
     }
 
@@ -326,9 +330,9 @@ impl<V: Clone + Send + Sync + 'static> Held<V> {
 }
 
 /// Some keys, and their values or why they can't be read.
-type Page<V> = Vec<(Vec<u8>, Result<V, HeldError>)>;
+type Page<V> = Vec<(Vec<u8>, Result<V, ReplicatedError>)>;
 
-/// Keys with a prefix, and their values, a few at a time; from [`Held::pages`].
+/// Keys with a prefix, and their values, a few at a time; from [`Replicated::pages`].
 pub struct Pages<V: Clone + Send + Sync + 'static> {
     inner: Arc<Inner<V>>,
     prefix: Box<[u8]>,
@@ -367,38 +371,38 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Pages<V> {
 
 impl<V: Clone + Send + Sync + 'static> Inner<V> {
     /// What is there of a key.
-    fn find(&self, key: &[u8]) -> Result<Vec<Entry>, HeldError> {
+    fn find(&self, key: &[u8]) -> Result<Vec<Entry>, ReplicatedError> {
         let (map, hash) = (self.place.map()?, self.place.publisher.hash(key).0);
         Ok(map.all((hash, hash), key, self.place.now()))
     }
 
     /// The value that these entries of a key are.
-    fn read(&self, entries: &[Entry]) -> Result<Option<V>, HeldError> {
+    fn read(&self, entries: &[Entry]) -> Result<Option<V>, ReplicatedError> {
         let values = entries.iter().map(|entry| self.codec.decode(entry.value()));
-        let values = values.collect::<Result<Vec<V>, _>>().map_err(HeldError::Decode)?;
+        let values = values.collect::<Result<Vec<V>, _>>().map_err(ReplicatedError::Decode)?;
         self.merge.all(values)
     }
 
-    pub(super) fn check(&self, standing: &Standing) -> Result<(), HeldError> {
+    pub(super) fn check(&self, standing: &Standing) -> Result<(), ReplicatedError> {
         let Space { terms, limit, .. } = self.place.space();
         match standing {
             Standing::Copying | Standing::Whole => Ok(()),
             Standing::Disagrees { peer, terms: theirs } => {
                 let (peer, theirs, ours) = (peer.clone(), theirs.clone(), terms.clone());
-                Err(HeldError::Terms { peer, theirs, ours })
+                Err(ReplicatedError::Terms { peer, theirs, ours })
             }
             Standing::TooSmall { peer, limit: theirs } => {
-                Err(HeldError::Limit { peer: peer.clone(), theirs: *theirs, ours: *limit })
+                Err(ReplicatedError::Limit { peer: peer.clone(), theirs: *theirs, ours: *limit })
             }
-            Standing::Over => Err(HeldError::Over),
+            Standing::Over => Err(ReplicatedError::Over),
         }
     }
 
     pub(super) fn write<'a>(
         &'a self,
         key: &[u8],
-        what: Result<What<'a>, HeldError>,
-    ) -> HeldWrite<'a> {
-        HeldWrite::new(&self.place, key, what)
+        what: Result<What<'a>, ReplicatedError>,
+    ) -> ReplicatedWrite<'a> {
+        ReplicatedWrite::new(&self.place, key, what)
     }
 }

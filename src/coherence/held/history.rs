@@ -11,7 +11,7 @@ use super::map::{ENTRY_BYTES, Entry};
 /// Moments at which all was deleted that are kept in mind.
 const CLEARS_MAX: usize = 64;
 
-/// What a key was, from [`Held::history`](crate::Held::history).
+/// What a key was, from [`Replicated::history`](crate::Replicated::history).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Past<V> {

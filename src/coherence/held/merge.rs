@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use super::error::HeldError;
+use super::error::ReplicatedError;
 
 /// A function of the application: of what is there, and what comes to it.
 pub(super) type Combine<V> = Arc<dyn Fn(V, V) -> V + Send + Sync>;
@@ -34,16 +34,19 @@ impl<V> Merge<V> {
 
     /// One value out of all; none of none. The application's function runs on the caller's thread, and what it
     /// panics with ends there.
-    pub(super) fn all(&self, values: impl IntoIterator<Item = V>) -> Result<Option<V>, HeldError> {
+    pub(super) fn all(
+        &self,
+        values: impl IntoIterator<Item = V>,
+    ) -> Result<Option<V>, ReplicatedError> {
         let (Self::Join(_, combine) | Self::Fold(_, combine)) = self else {
             return Ok(values.into_iter().last());
         };
         let merged = AssertUnwindSafe(|| values.into_iter().reduce(|old, new| combine(old, new)));
-        catch_unwind(merged).map_err(|_| HeldError::Merge)
+        catch_unwind(merged).map_err(|_| ReplicatedError::Merge)
     }
 }
 
-/// Whether a function joins values as [`HeldBuilder::join`](crate::HeldBuilder::join) needs it: in any order, and as
+/// Whether a function joins values as [`ReplicatedBuilder::join`](crate::ReplicatedBuilder::join) needs it: in any order, and as
 /// often as they come, with the same outcome. Tries it with each three of `values`, so give it a few dozen of all
 /// sorts: those that a property test makes up, for one.
 ///

@@ -26,24 +26,24 @@ impl RecordId {
     }
 }
 
-/// Where a held value comes from, and how long it lives; from [`Held::meta`](crate::Held::meta). When it was read last
+/// Where a held value comes from, and how long it lives; from [`Replicated::meta`](crate::Replicated::meta). When it was read last
 /// nobody notes: a read writes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct HeldMeta {
+pub struct ReplicatedMeta {
     /// When it was written last, by the writer's calendar.
     pub written_at: SystemTime,
     /// The record that set it; of a merged value one of each writer. Together they are the value's vector clock.
     pub records: Vec<RecordId>,
     /// How long it lives yet; for ever, if there is none.
     pub ends_in: Option<Duration>,
-    /// What it was [tagged](crate::HeldWrite::tag) with.
+    /// What it was [tagged](crate::ReplicatedWrite::tag) with.
     pub tags: Vec<Vec<u8>>,
     /// Bytes of the value as it travels.
     pub bytes: usize,
 }
 
-impl HeldMeta {
+impl ReplicatedMeta {
     pub(super) fn of(entries: &[Entry], now: u64) -> Option<Self> {
         let newest = entries.iter().max_by_key(|entry| entry.stamp)?;
         let ends = entries.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);

@@ -1,4 +1,4 @@
-//! Held namespaces: values that live in the mesh, with no store behind it.
+//! Replicated namespaces: values that live in the mesh, with no store behind it.
 //!
 //! In: writes of applications, and of other peers as records of the mesh's streams. Out: the same values on every
 //! peer that holds the namespace. Records are numbered, logged, repaired and relayed as all are; what is left to do
@@ -6,14 +6,14 @@
 //!
 //! | file | what it holds |
 //! | --- | --- |
-//! | `handle` | [`Held`]: what applications call |
-//! | `builder` | [`HeldBuilder`]: how it is set up and opened |
+//! | `handle` | [`Replicated`]: what applications call |
+//! | `builder` | [`ReplicatedBuilder`]: how it is set up and opened |
 //! | `codec` | how values become bytes |
 //! | `change` | a write on its way to the loop |
 //! | `space` | what handles and loop share |
 //! | `merge` | how several writes become one value |
 //! | `share` | what each writer has given to it |
-//! | `maps` | [`HeldMaps`]: keys with fields |
+//! | `maps` | [`ReplicatedMaps`]: keys with fields |
 //! | `map` | the values, in the order of their keys' hashes |
 //! | `history` | what keys were before |
 //! | `meta` | what there is to know of a value beside itself |
@@ -54,7 +54,7 @@ mod write;
 
 use std::time::Duration;
 
-pub use self::builder::HeldBuilder;
+pub use self::builder::ReplicatedBuilder;
 pub(crate) use self::change::Change;
 #[cfg(feature = "json")]
 pub use self::codec::Json;
@@ -63,21 +63,21 @@ pub use self::codec::Postcard;
 pub use self::codec::{Codec, CodecError, Raw};
 #[cfg(feature = "regions")]
 pub(crate) use self::distant::{Comparing, answer, is_version};
-pub use self::error::HeldError;
-pub use self::handle::{Held, Pages};
+pub use self::error::ReplicatedError;
+pub use self::handle::{Pages, Replicated};
 pub use self::history::Past;
 pub(crate) use self::holder::Holder;
-pub use self::maps::HeldMaps;
+pub use self::maps::ReplicatedMaps;
 pub use self::merge::check_join;
-pub use self::meta::{HeldMeta, RecordId};
+pub use self::meta::{RecordId, ReplicatedMeta};
 #[cfg(feature = "regions")]
 pub(crate) use self::pieces::Pieces;
 pub(crate) use self::says::any_message;
 use self::seen::Seen;
 pub use self::snapshot::Snapshot;
-pub use self::space::HeldState;
+pub use self::space::ReplicatedState;
 pub(crate) use self::space::Spaces;
-pub use self::write::HeldWrite;
+pub use self::write::ReplicatedWrite;
 
 /// Mechanisms that are switched off, to prove that whoever checks a mesh would notice.
 #[cfg(feature = "planted")]

@@ -32,7 +32,7 @@ pub(super) struct Noted {
     pub(super) greatest: u64,
 }
 
-/// What a holder has, ready to be written to a file; from [`Held::snapshot`](crate::Held::snapshot).
+/// What a holder has, ready to be written to a file; from [`Replicated::snapshot`](crate::Replicated::snapshot).
 #[derive(Debug)]
 #[must_use = "nothing is written until `write_to`"]
 pub struct Snapshot {

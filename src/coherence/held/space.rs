@@ -31,7 +31,7 @@ pub(super) enum Standing {
 /// How a held namespace stands on this peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct HeldState {
+pub struct ReplicatedState {
     /// It has all that the other holders have, as far as it knows.
     pub is_whole: bool,
     /// Entries that take memory; what expired may count for some seconds more.
@@ -47,7 +47,7 @@ pub struct HeldState {
     pub conflicts: u64,
     /// Writes that came after a newer one of their key, and changed nothing.
     pub ignored: u64,
-    /// Bytes that the [history](crate::HeldBuilder::history) takes.
+    /// Bytes that the [history](crate::ReplicatedBuilder::history) takes.
     pub history_bytes: usize,
 }
 
@@ -89,8 +89,8 @@ impl Space {
         self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn state(&self) -> HeldState {
-        HeldState {
+    pub(super) fn state(&self) -> ReplicatedState {
+        ReplicatedState {
             is_whole: self.is_whole(),
             entries: self.map.len(),
             bytes: self.map.bytes(),
@@ -193,7 +193,7 @@ impl Spaces {
     }
 
     /// How each of them stands.
-    pub(crate) fn states(&self) -> Vec<(String, HeldState)> {
+    pub(crate) fn states(&self) -> Vec<(String, ReplicatedState)> {
         self.all().iter().map(|space| (space.name.to_string(), space.state())).collect()
     }
 

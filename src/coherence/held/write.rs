@@ -16,7 +16,7 @@ use weft_proto::wire::value::{
 };
 
 use super::change::{Change, Changed, Expected};
-use super::error::HeldError;
+use super::error::ReplicatedError;
 use super::map::{Content, Entry, LEAVES, Map, NEVER, Stamp, gone_until, tags_of};
 use super::share::{self, Own, hash_of, hashes_of, records_of};
 use super::snapshot::Noted;
@@ -44,12 +44,12 @@ impl Place {
     }
 
     /// The values; not in a fork of the process, where a lock may be held for ever.
-    pub(super) fn map(&self) -> Result<&Map, HeldError> {
-        if self.publisher.is_here() { Ok(&self.space().map) } else { Err(HeldError::Over) }
+    pub(super) fn map(&self) -> Result<&Map, ReplicatedError> {
+        if self.publisher.is_here() { Ok(&self.space().map) } else { Err(ReplicatedError::Over) }
     }
 
     /// What the values reflect.
-    pub(super) async fn noted(&self) -> Result<Noted, HeldError> {
+    pub(super) async fn noted(&self) -> Result<Noted, ReplicatedError> {
         self.map()?;
         let space = self.space();
         if !self.publisher.has_queue() {
@@ -60,11 +60,11 @@ impl Place {
         space.asking.lock().unwrap_or_else(PoisonError::into_inner).push(asks);
         // After that: a loop that ends meanwhile lets go of all who ask.
         if *space.standing.borrow() == Standing::Over {
-            return Err(HeldError::Over);
+            return Err(ReplicatedError::Over);
         }
         self.opened.touch();
         self.publisher.wake();
-        woken(noted).await.map_err(|_| HeldError::Over)
+        woken(noted).await.map_err(|_| ReplicatedError::Over)
     }
 
     /// They reflect this too.
@@ -90,7 +90,7 @@ impl Place {
         key: &[u8],
         change: ValueChange<'_>,
         (expects, copies): (Option<Expected>, (usize, Duration)),
-    ) -> Result<bool, HeldError> {
+    ) -> Result<bool, ReplicatedError> {
         let (space, publisher) = (self.space(), &self.publisher);
         let (field, value) = match change {
             ValueChange::Share { field, value, .. } => (field, value),
@@ -100,10 +100,13 @@ impl Place {
         };
         let (len, max) = (key.len().max(field.len()), VALUE_KEY_BYTES_MAX);
         if len > max {
-            return Err(HeldError::KeyLength { len, max });
+            return Err(ReplicatedError::KeyLength { len, max });
         }
         let Some(mut text) = (ValueRecord { version: 1, key, of: None, change }).text() else {
-            return Err(HeldError::TooLong { len: key.len() + value.len(), max: VALUE_BYTES_MAX });
+            return Err(ReplicatedError::TooLong {
+                len: key.len() + value.len(),
+                max: VALUE_BYTES_MAX,
+            });
         };
         let changed = if publisher.has_queue() {
             let (change, outcome) = Change::new(expects, copies);
@@ -117,10 +120,10 @@ impl Place {
                 change: Some(Arc::new(change)),
             };
             Publishing::new(Queueing { publisher, record: Some(record) }).await?;
-            woken(outcome).await.map_err(|_| HeldError::Over)?
+            woken(outcome).await.map_err(|_| ReplicatedError::Over)?
         } else {
             if copies.0 > 0 {
-                return Err(HeldError::TooFewHolders { wanted: copies.0, holders: 0 });
+                return Err(ReplicatedError::TooFewHolders { wanted: copies.0, holders: 0 });
             }
             let changed = alone(space, publisher.hasher(), &mut text, expects, self.now());
             let (clears, keys) = (change == ValueChange::Clear, [publisher.hash(key).0]);
@@ -130,10 +133,14 @@ impl Place {
         match changed {
             Changed::Done => Ok(true),
             Changed::Conflict => Ok(false),
-            Changed::Full => Err(HeldError::Full { bytes: space.map.bytes(), limit: space.limit }),
-            Changed::Uncopied(holders) => Err(HeldError::Uncopied { wanted: copies.0, holders }),
+            Changed::Full => {
+                Err(ReplicatedError::Full { bytes: space.map.bytes(), limit: space.limit })
+            }
+            Changed::Uncopied(holders) => {
+                Err(ReplicatedError::Uncopied { wanted: copies.0, holders })
+            }
             Changed::TooFewHolders(holders) => {
-                Err(HeldError::TooFewHolders { wanted: copies.0, holders })
+                Err(ReplicatedError::TooFewHolders { wanted: copies.0, holders })
             }
         }
     }
@@ -157,7 +164,7 @@ pub(super) struct Shares<'a> {
 impl<'a> Shares<'a> {
     /// Of keys without fields.
     pub(super) fn new(
-        make: impl Fn(&[Entry], &Own) -> Result<Made, HeldError> + Send + Sync + 'a,
+        make: impl Fn(&[Entry], &Own) -> Result<Made, ReplicatedError> + Send + Sync + 'a,
     ) -> Self {
         Self { field: Some(Vec::new()), make: Box::new(make) }
     }
@@ -171,7 +178,7 @@ impl<'a> Shares<'a> {
 }
 
 /// From the shares that are there, and which of them are the writer's.
-type Make<'a> = dyn Fn(&[Entry], &Own) -> Result<Made, HeldError> + Send + Sync + 'a;
+type Make<'a> = dyn Fn(&[Entry], &Own) -> Result<Made, ReplicatedError> + Send + Sync + 'a;
 
 /// What takes the place of which shares.
 pub(super) struct Made {
@@ -192,23 +199,27 @@ const _: () = assert!(REMOVED_MAX * RecordRanges::RANGE_BYTES < u16::MAX as usiz
 /// before that, it may happen or not.
 ///
 /// # Errors
-/// [`HeldError::Encode`], [`HeldError::KeyLength`], [`HeldError::TooLong`], [`HeldError::Full`], [`HeldError::Publish`],
-/// [`HeldError::Ttl`], [`HeldError::Over`], and where values are merged [`HeldError::Decode`] and
-/// [`HeldError::Merge`]; with [`acked`](Self::acked) [`HeldError::TooFewHolders`] and [`HeldError::Uncopied`]. Nothing
-/// was changed, but for [`HeldError::Over`] and [`HeldError::Uncopied`].
+/// [`ReplicatedError::Encode`], [`ReplicatedError::KeyLength`], [`ReplicatedError::TooLong`], [`ReplicatedError::Full`], [`ReplicatedError::Publish`],
+/// [`ReplicatedError::Ttl`], [`ReplicatedError::Over`], and where values are merged [`ReplicatedError::Decode`] and
+/// [`ReplicatedError::Merge`]; with [`acked`](Self::acked) [`ReplicatedError::TooFewHolders`] and [`ReplicatedError::Uncopied`]. Nothing
+/// was changed, but for [`ReplicatedError::Over`] and [`ReplicatedError::Uncopied`].
 #[must_use = "nothing is written until it is awaited"]
-pub struct HeldWrite<'a> {
+pub struct ReplicatedWrite<'a> {
     place: &'a Place,
     key: Box<[u8]>,
     lives: Option<Duration>,
     tags: Vec<Box<[u8]>>,
     copies: (usize, Duration),
-    what: Result<What<'a>, HeldError>,
+    what: Result<What<'a>, ReplicatedError>,
     expects: Option<Expected>,
 }
 
-impl<'a> HeldWrite<'a> {
-    pub(super) fn new(place: &'a Place, key: &[u8], what: Result<What<'a>, HeldError>) -> Self {
+impl<'a> ReplicatedWrite<'a> {
+    pub(super) fn new(
+        place: &'a Place,
+        key: &[u8],
+        what: Result<What<'a>, ReplicatedError>,
+    ) -> Self {
         let (key, copies) = (key.into(), (0, COPIES_PATIENCE));
         Self { place, key, lives: None, tags: Vec::new(), copies, what, expects: None }
     }
@@ -221,7 +232,7 @@ impl<'a> HeldWrite<'a> {
         self
     }
 
-    /// Gives the value a tag, of 1 to 256 bytes: see [`Held::delete_tag`](crate::Held::delete_tag). It can have 64.
+    /// Gives the value a tag, of 1 to 256 bytes: see [`Replicated::delete_tag`](crate::Replicated::delete_tag). It can have 64.
     pub fn tag(mut self, tag: impl AsRef<[u8]>) -> Self {
         self.tags.push(tag.as_ref().into());
         self
@@ -256,7 +267,7 @@ impl<'a> HeldWrite<'a> {
     }
 
     /// Returns whether it happened: false if there was something else than was expected.
-    pub(super) async fn run(self) -> Result<bool, HeldError> {
+    pub(super) async fn run(self) -> Result<bool, ReplicatedError> {
         let Self { place, key, lives, tags, copies, what, expects } = self;
         let (hash, hasher) = (place.publisher.hash(&key).0, place.publisher.hasher());
         let Shares { field, make } = match what? {
@@ -328,7 +339,7 @@ impl Made {
         there: &[Entry],
         now: u64,
         given: (Option<Duration>, &[Box<[u8]>]),
-    ) -> Result<(u32, bool, Vec<u8>), HeldError> {
+    ) -> Result<(u32, bool, Vec<u8>), ReplicatedError> {
         let ends = there.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);
         let left = ends.map(|ends| Duration::from_nanos(ends.saturating_sub(now)));
         let left = left.filter(|_| self.is_merged && given.0.is_none());
@@ -359,15 +370,15 @@ fn tags_bytes(tags: &[Box<[u8]>]) -> Result<Vec<u8>, PublishError> {
 }
 
 /// A time to live as it travels: at least a millisecond.
-fn millis(ttl: Duration) -> Result<u32, HeldError> {
+fn millis(ttl: Duration) -> Result<u32, ReplicatedError> {
     let max = Duration::from_millis(u32::MAX.into());
     u32::try_from(ttl.as_millis())
         .map(|millis| millis.max(1))
-        .map_err(|_| HeldError::Ttl { ttl, max })
+        .map_err(|_| ReplicatedError::Ttl { ttl, max })
 }
 
-impl<'a> IntoFuture for HeldWrite<'a> {
-    type Output = Result<(), HeldError>;
+impl<'a> IntoFuture for ReplicatedWrite<'a> {
+    type Output = Result<(), ReplicatedError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + 'a>>;
 
     fn into_future(self) -> Self::IntoFuture {
@@ -375,9 +386,9 @@ impl<'a> IntoFuture for HeldWrite<'a> {
     }
 }
 
-impl fmt::Debug for HeldWrite<'_> {
+impl fmt::Debug for ReplicatedWrite<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HeldWrite").finish_non_exhaustive()
+        f.debug_struct("ReplicatedWrite").finish_non_exhaustive()
     }
 }
 

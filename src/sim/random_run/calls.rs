@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::items::Item;
 use super::{Run, ZONES};
 use crate::coherence::{
-    AckError, Acks, Behind, ConsistencyToken, HeldError, LoadError, PublishError,
+    AckError, Acks, Behind, ConsistencyToken, LoadError, PublishError, ReplicatedError,
 };
 use crate::sim::judge::Says;
 use crate::sim::options::PeerAt;
@@ -87,7 +87,7 @@ pub(super) enum Does {
     /// Waits until others have applied what was just published.
     Ack { wanted: Wanted, only: Option<&'static str>, answer: Answer<Acks, AckError> },
     /// Writes a value that the mesh holds.
-    Hold { answer: Answer<(), HeldError> },
+    Hold { answer: Answer<(), ReplicatedError> },
     /// Asks for a token of a write that was just published.
     Issue { key: u32, least: Arc<[u32]>, answer: Answer<ConsistencyToken, PublishError> },
     /// Reads a key through the cache, for callers who may not see anything below these versions.

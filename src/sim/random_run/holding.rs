@@ -11,7 +11,7 @@ use weft_proto::limits::{KEY_BYTES_MAX, PACKET_BYTES_MAX};
 use super::Run;
 use super::calls::{Call, Does};
 use super::load::Act;
-use crate::coherence::Held;
+use crate::coherence::Replicated;
 use crate::sim::judge::held::NAMESPACE;
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
@@ -45,7 +45,7 @@ fn number_of(value: &[u8]) -> u32 {
     u32::from_le_bytes(*bytes)
 }
 
-fn shown_by(held: &Held<Vec<u8>>) -> Shown {
+fn shown_by(held: &Replicated<Vec<u8>>) -> Shown {
     let all = held
         .scan("")
         .map(|(key, value)| (key, number_of(&value.expect("invariant: bytes are always read"))));
@@ -71,8 +71,9 @@ impl Run {
     }
 
     pub(super) fn open_held(&mut self, at: PeerAt) {
-        let is_whole =
-            |held: &Option<Held<Vec<u8>>>| held.as_ref().is_some_and(|held| held.state().is_whole);
+        let is_whole = |held: &Option<Replicated<Vec<u8>>>| {
+            held.as_ref().is_some_and(|held| held.state().is_whole)
+        };
         let others = self.live().into_iter().filter(|&other| other != at);
         let is_last =
             is_whole(&self.held[at.0]) && !others.clone().any(|at| is_whole(&self.held[at.0]));
@@ -82,7 +83,7 @@ impl Run {
             (self.held[at.0], self.shared[at.0]) = (None, None);
             self.sim.run_for(Duration::ZERO);
             self.look();
-            self.held[at.0] = Some(self.sim.held(at, NAMESPACE, LIMIT));
+            self.held[at.0] = Some(self.sim.replicated(at, NAMESPACE, LIMIT));
             self.judge.held.opened(at);
             self.open_shared(at);
         }
@@ -164,12 +165,12 @@ impl Run {
             return;
         }
         let live = self.live();
-        let holders: Vec<(PeerAt, Held<Vec<u8>>)> =
+        let holders: Vec<(PeerAt, Replicated<Vec<u8>>)> =
             live.iter().filter_map(|&at| Some((at, self.held[at.0].clone()?))).collect();
         let Some((first, rest)) = holders.split_first() else { return };
         self.settle(|run| {
             let shown = shown_by(&first.1);
-            let agree = |(_, held): &(PeerAt, Held<Vec<u8>>)| {
+            let agree = |(_, held): &(PeerAt, Replicated<Vec<u8>>)| {
                 held.state().is_whole && shown_by(held) == shown
             };
             if agree(first) && rest.iter().all(agree) {

@@ -62,7 +62,7 @@ use super::links::nanos;
 use super::options::{Note, PeerAt, StartOptions};
 use super::planted::Plant;
 use super::world::{CLUSTER, Sim};
-use crate::coherence::{Cache, EntryOptions, Held, Policy};
+use crate::coherence::{Cache, EntryOptions, Policy, Replicated};
 
 /// The key of sealed meshes.
 const KEY: [u8; 32] = *b"a key that everybody may know...";
@@ -99,7 +99,7 @@ struct Run {
     caches: Vec<Arc<Cache<Item>>>,
     once: Vec<Option<Once>>,
     readings: Arc<Readings>,
-    held: Vec<Option<Held<Vec<u8>>>>,
+    held: Vec<Option<Replicated<Vec<u8>>>>,
     shared: Vec<Option<Shared>>,
     /// When each process was last asked for a key, by its own clock.
     asked_at: BTreeMap<(PeerAt, u32), Instant>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Run;
 use super::calls::{Call, Does};
 use super::load::Act;
-use crate::coherence::{Codec, CodecError, Held, HeldBuilder, HeldMaps, Raw};
+use crate::coherence::{Codec, CodecError, Raw, Replicated, ReplicatedBuilder, ReplicatedMaps};
 use crate::sim::judge::shares::{NAMESPACE, numbers_in};
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
@@ -54,8 +54,8 @@ pub enum Merged {
 /// A peer's handle.
 #[derive(Clone)]
 pub(super) enum Shared {
-    Lists(Held<Vec<u32>>),
-    Maps(HeldMaps<Vec<u8>>),
+    Lists(Replicated<Vec<u32>>),
+    Maps(ReplicatedMaps<Vec<u8>>),
 }
 
 impl Shared {
@@ -94,12 +94,12 @@ impl Run {
         let Some(kind) = self.plan.merges else { return };
         self.shared[at.0] = Some(match kind {
             Merged::Maps => {
-                let open = |builder: HeldBuilder<_>| builder.limit_bytes(LIMIT).begin_maps();
+                let open = |builder: ReplicatedBuilder<_>| builder.limit_bytes(LIMIT).begin_maps();
                 Shared::Maps(self.sim.hold(at, NAMESPACE, Raw, open).expect("a valid namespace"))
             }
             Merged::Lists => {
                 let append = |old: Vec<u32>, new: Vec<u32>| [old, new].concat();
-                let open = |builder: HeldBuilder<_>| {
+                let open = |builder: ReplicatedBuilder<_>| {
                     builder.limit_bytes(LIMIT).fold("append", append).begin()
                 };
                 Shared::Lists(self.sim.hold(at, NAMESPACE, Lists, open).expect("a valid namespace"))

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::{DELAYS, Link, Size, World};
-use crate::coherence::{HeldError, Publisher, Registry, answer};
+use crate::coherence::{Publisher, Registry, ReplicatedError, answer};
 use crate::region::{Compared, OtherSide, lacks_values};
 use crate::sim::draw::Draw;
 use crate::sim::options::PeerAt;
@@ -30,7 +30,7 @@ const LONG_BYTES: usize = 70_000;
 /// Values are compared so often, whatever is known to be missing.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 
-type Writing = std::pin::Pin<Box<dyn Future<Output = Result<(), HeldError>>>>;
+type Writing = std::pin::Pin<Box<dyn Future<Output = Result<(), ReplicatedError>>>>;
 
 /// A write or deletion.
 pub(super) struct Change {

@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 use weft_proto::event::Arrival;
 use weft_proto::rng::mix;
 
-use crate::coherence::{Held, HeldBuilder, HeldError, HeldWrite, Raw, Snapshot};
+use crate::coherence::{
+    Raw, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedWrite, Snapshot,
+};
 use crate::mesh::Mesh;
 use crate::sim::options::Note;
 use crate::sim::{PeerAt, Sim, StartOptions};
@@ -38,25 +40,29 @@ fn finish_all<F: Future, const N: usize>(
 }
 
 /// Has an application write, and waits until its peer shows it.
-pub(super) fn write(sim: &mut Sim, at: PeerAt, write: HeldWrite<'_>) -> Result<(), HeldError> {
+pub(super) fn write(
+    sim: &mut Sim,
+    at: PeerAt,
+    write: ReplicatedWrite<'_>,
+) -> Result<(), ReplicatedError> {
     finish(sim, at, write.into_future())
 }
 
 #[expect(clippy::unwrap_used, reason = "a test")]
-pub(super) fn set(sim: &mut Sim, at: PeerAt, held: &Held<Vec<u8>>, key: &str, value: &str) {
+pub(super) fn set(sim: &mut Sim, at: PeerAt, held: &Replicated<Vec<u8>>, key: &str, value: &str) {
     write(sim, at, held.set(key, &value.into())).unwrap();
 }
 
 #[expect(clippy::unwrap_used, reason = "a test")]
-pub(super) fn get(held: &Held<Vec<u8>>, key: &str) -> Option<String> {
+pub(super) fn get(held: &Replicated<Vec<u8>>, key: &str) -> Option<String> {
     held.get(key).unwrap().map(|value| String::from_utf8(value).unwrap())
 }
 
 /// A mesh whose peers all hold a namespace.
-fn holders<const N: usize>(names: [&str; N]) -> (Sim, [PeerAt; N], [Held<Vec<u8>>; N]) {
+fn holders<const N: usize>(names: [&str; N]) -> (Sim, [PeerAt; N], [Replicated<Vec<u8>>; N]) {
     let mut sim = Sim::new(1);
     let peers = names.map(|name| sim.start(name));
-    let held = peers.map(|at| sim.held(at, "carts", LIMIT));
+    let held = peers.map(|at| sim.replicated(at, "carts", LIMIT));
     sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
     (sim, peers, held)
 }
@@ -86,7 +92,7 @@ fn who_comes_later_copies_everything_however_long() {
     set(&mut sim, peers[0], &held[0], "long", &long);
     let joiner = sim.start("c");
     sim.links_mut().loss = 0.3;
-    let late = sim.held(joiner, "carts", LIMIT);
+    let late = sim.replicated(joiner, "carts", LIMIT);
     sim.run_until("it is whole", 60 * SECOND, |_| late.state().is_whole);
     assert_eq!(late.len(), 501);
     assert_eq!(get(&late, "long"), Some(long));
@@ -142,7 +148,7 @@ fn values_survive_while_one_holder_does() {
     sim.run_for(SECOND);
     sim.crash(peers[0]);
     let next = sim.start("d");
-    let late = sim.held(next, "carts", LIMIT);
+    let late = sim.replicated(next, "carts", LIMIT);
     sim.run_until("it is whole", 30 * SECOND, |_| late.state().is_whole);
     sim.crash(peers[1]);
     assert_eq!(get(&late, "ann").as_deref(), Some("apple"));
@@ -154,24 +160,24 @@ fn values_expire_everywhere_whatever_the_calendars_say() {
     write(&mut sim, peers[0], held[0].set("ann", &vec![1]).ttl(5 * SECOND)).unwrap();
     sim.run_for(SECOND);
     let joiner = sim.start("c");
-    let late = sim.held(joiner, "carts", LIMIT);
+    let late = sim.replicated(joiner, "carts", LIMIT);
     sim.run_until("it is whole", 3 * SECOND, |_| late.state().is_whole);
     assert_eq!(late.get("ann").unwrap(), Some(vec![1]));
     sim.run_for(4 * SECOND);
     assert!(held.iter().chain([&late]).all(|held| held.get("ann").unwrap().is_none()));
     sim.run_for(20 * SECOND);
-    assert!(held.iter().chain([&late]).all(Held::is_empty), "their memory comes back");
+    assert!(held.iter().chain([&late]).all(Replicated::is_empty), "their memory comes back");
 }
 
 #[test]
 fn whoever_may_hold_less_than_the_others_is_refused() {
     let (mut sim, _, _held) = holders(["a", "b"]);
     let joiner = sim.start("c");
-    let late = sim.held(joiner, "carts", LIMIT - 1);
+    let late = sim.replicated(joiner, "carts", LIMIT - 1);
     sim.run_for(20 * SECOND);
     assert!(!late.state().is_whole);
     assert!(
-        matches!(late.get("ann"), Err(HeldError::Limit { theirs, .. }) if theirs == LIMIT as u64)
+        matches!(late.get("ann"), Err(ReplicatedError::Limit { theirs, .. }) if theirs == LIMIT as u64)
     );
 }
 
@@ -179,7 +185,7 @@ fn whoever_may_hold_less_than_the_others_is_refused() {
 fn of_a_burst_that_finds_no_room_the_rest_is_refused() {
     let mut sim = Sim::new(1);
     let peer = sim.start("a");
-    let held = sim.held(peer, "carts", 100_000);
+    let held = sim.replicated(peer, "carts", 100_000);
     sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
     let long = vec![0; 6_000];
     let keys: Vec<String> = (0..64).map(|key| format!("key-{key}")).collect();
@@ -191,7 +197,7 @@ fn of_a_burst_that_finds_no_room_the_rest_is_refused() {
     let done = writes.iter_mut().map(|write| write.as_mut().poll(&mut context));
     let done: Vec<_> = done.collect();
     let kept = done.iter().filter(|done| matches!(done, Poll::Ready(Ok(())))).count();
-    let full = |done: &&_| matches!(done, Poll::Ready(Err(HeldError::Full { .. })));
+    let full = |done: &&_| matches!(done, Poll::Ready(Err(ReplicatedError::Full { .. })));
     assert_eq!((kept, done.iter().filter(full).count()), (16, 48));
     assert_eq!(held.len(), kept);
 }
@@ -201,32 +207,35 @@ fn whoever_opens_it_when_the_mesh_has_ended_is_told() {
     let mut sim = Sim::new(1);
     let peer = sim.start("a");
     sim.run_for(SECOND);
-    let before = sim.held(peer, "carts", LIMIT);
+    let before = sim.replicated(peer, "carts", LIMIT);
     sim.crash(peer);
-    let after = sim.held(peer, "pages", LIMIT);
-    assert!(matches!(before.get("ann"), Err(HeldError::Over)));
-    assert!(matches!(after.get("ann"), Err(HeldError::Over)));
+    let after = sim.replicated(peer, "pages", LIMIT);
+    assert!(matches!(before.get("ann"), Err(ReplicatedError::Over)));
+    assert!(matches!(after.get("ann"), Err(ReplicatedError::Over)));
 }
 
 #[test]
 fn what_finds_no_room_is_refused() {
     let mut sim = Sim::new(1);
     let peer = sim.start("a");
-    let held = sim.held(peer, "carts", 10_000);
+    let held = sim.replicated(peer, "carts", 10_000);
     sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
     let long = vec![0; 6_000];
     write(&mut sim, peer, held.set("a", &long)).unwrap();
-    assert!(matches!(write(&mut sim, peer, held.set("b", &long)), Err(HeldError::Full { .. })));
+    assert!(matches!(
+        write(&mut sim, peer, held.set("b", &long)),
+        Err(ReplicatedError::Full { .. })
+    ));
     write(&mut sim, peer, held.clear()).unwrap();
     write(&mut sim, peer, held.set("b", &long)).unwrap();
 }
 
 /// Has a peer write down what it holds.
-fn save(sim: &mut Sim, at: PeerAt, held: &Held<Vec<u8>>, path: &Path) -> u64 {
+fn save(sim: &mut Sim, at: PeerAt, held: &Replicated<Vec<u8>>, path: &Path) -> u64 {
     snapshot(sim, at, held).write_to(path).expect("there is room")
 }
 
-fn snapshot(sim: &mut Sim, at: PeerAt, held: &Held<Vec<u8>>) -> Snapshot {
+fn snapshot(sim: &mut Sim, at: PeerAt, held: &Replicated<Vec<u8>>) -> Snapshot {
     let mut snapshot = Box::pin(held.snapshot());
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..1_000 {
@@ -257,7 +266,7 @@ fn after_an_end_of_all_holders_snapshots_bring_back_what_was_not_deleted_since()
     let peers = ["a", "b"].map(|name| sim.start(name));
     let held = [0, 1].map(|at| {
         let path = dir.path().join(["a", "b"][at]);
-        sim.held_from(peers[at], "carts", LIMIT, &path).unwrap()
+        sim.replicated_from(peers[at], "carts", LIMIT, &path).unwrap()
     });
     sim.run_until("both are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
     sim.run_for(30 * SECOND);
@@ -278,17 +287,23 @@ fn a_snapshot_that_was_damaged_or_cut_is_refused() {
     let whole = std::fs::read(&path).unwrap();
     let mut opens = |bytes: &[u8]| {
         std::fs::write(&path, bytes).unwrap();
-        let opened = sim.held_from(peers[0], "pages", LIMIT, &path);
+        let opened = sim.replicated_from(peers[0], "pages", LIMIT, &path);
         opened.map(|held| held.len())
     };
     assert_eq!(opens(&whole).unwrap(), 1);
     for cut in 0..whole.len() {
-        assert!(matches!(opens(&whole[..cut]), Err(HeldError::Snapshot { .. })), "cut at {cut}");
+        assert!(
+            matches!(opens(&whole[..cut]), Err(ReplicatedError::Snapshot { .. })),
+            "cut at {cut}"
+        );
     }
     for at in 0..whole.len() {
         let mut damaged = whole.clone();
         damaged[at] ^= 0x40;
-        assert!(matches!(opens(&damaged), Err(HeldError::Snapshot { .. })), "damaged at {at}");
+        assert!(
+            matches!(opens(&damaged), Err(ReplicatedError::Snapshot { .. })),
+            "damaged at {at}"
+        );
     }
 }
 
@@ -299,12 +314,12 @@ fn a_snapshot_that_is_written_late_leaves_no_version_behind() {
     let open = |path: &Path| {
         let mesh = Mesh::standalone("shop").start();
         let held = pollster::block_on(async {
-            mesh.await.unwrap().held("carts", Raw).restore(path).open().await
+            mesh.await.unwrap().replicated("carts", Raw).restore(path).open().await
         });
         held.unwrap()
     };
     let before = open(&path);
-    let set = |held: &Held<Vec<u8>>, value: &str| {
+    let set = |held: &Replicated<Vec<u8>>, value: &str| {
         pollster::block_on(held.set("ann", &value.into()).into_future()).unwrap();
     };
     set(&before, "1");
@@ -333,7 +348,7 @@ fn snapshots_that_are_written_at_the_same_time_leave_a_whole_one() {
                 .spawn(|| (0..10).for_each(|_| assert_eq!(snapshot.write_to(&path).unwrap(), 500)));
         }
     });
-    assert_eq!(sim.held_from(peers[0], "pages", LIMIT, &path).unwrap().len(), 500);
+    assert_eq!(sim.replicated_from(peers[0], "pages", LIMIT, &path).unwrap().len(), 500);
 }
 
 /// A process in the place of one that has ended.
@@ -350,13 +365,13 @@ fn what_a_holder_that_comes_late_has_in_its_snapshot_is_soon_everywhere() {
     save(&mut sim, peers[2], &held[2], &path);
     peers.iter().for_each(|&at| sim.crash(at));
     let others = [("a", 0), ("b", 1)].map(|(name, host)| start_anew(&mut sim, name, host));
-    let held = others.map(|at| sim.held(at, "carts", LIMIT));
+    let held = others.map(|at| sim.replicated(at, "carts", LIMIT));
     let late = start_anew(&mut sim, "late", 2);
-    let all_whole = |held: &[Held<Vec<u8>>]| held.iter().all(|one| one.state().is_whole);
+    let all_whole = |held: &[Replicated<Vec<u8>>]| held.iter().all(|one| one.state().is_whole);
     sim.run_until("both are whole", 30 * SECOND, |_| all_whole(&held));
     // They compare with each other first when it is time for that.
     sim.run_for(15 * SECOND);
-    let restored = sim.held_from(late, "carts", LIMIT, &path).unwrap();
+    let restored = sim.replicated_from(late, "carts", LIMIT, &path).unwrap();
     sim.run_until("it is whole", 9 * SECOND, |_| restored.state().is_whole);
     sim.run_for(SECOND / 2);
     assert_eq!(held.each_ref().map(|held| get(held, "ann").is_some()), [true; 2]);
@@ -366,13 +381,13 @@ fn what_a_holder_that_comes_late_has_in_its_snapshot_is_soon_everywhere() {
 fn what_the_last_holder_had_does_not_come_back_out_of_the_logs_of_others() {
     let mut sim = Sim::new(1);
     let peers = ["holds", "watches"].map(|name| sim.start(name));
-    let held = sim.held(peers[0], "carts", LIMIT);
+    let held = sim.replicated(peers[0], "carts", LIMIT);
     sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
     set(&mut sim, peers[0], &held, "ann", "1");
     sim.run_for(SECOND);
     sim.crash(peers[0]);
     let anew = start_anew(&mut sim, "holds", 0);
-    let held = sim.held(anew, "carts", LIMIT);
+    let held = sim.replicated(anew, "carts", LIMIT);
     sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
     sim.run_for(5 * SECOND);
     assert_eq!(get(&held, "ann"), None);
@@ -405,9 +420,9 @@ fn an_older_write_that_comes_after_what_replaced_it_goes_when_that_comes_again()
 
 #[expect(clippy::unwrap_used, reason = "a test")]
 /// A namespace of lists that are folded, at each of these peers.
-fn lists<const N: usize>(sim: &mut Sim, peers: [PeerAt; N]) -> [Held<Vec<u8>>; N] {
+fn lists<const N: usize>(sim: &mut Sim, peers: [PeerAt; N]) -> [Replicated<Vec<u8>>; N] {
     let append = |old: Vec<u8>, new: Vec<u8>| [old, new].concat();
-    let open = |builder: HeldBuilder<_>| builder.fold("append", append).begin().unwrap();
+    let open = |builder: ReplicatedBuilder<_>| builder.fold("append", append).begin().unwrap();
     let held = peers.map(|at| sim.hold(at, "lists", Raw, open));
     sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
     held
@@ -415,7 +430,7 @@ fn lists<const N: usize>(sim: &mut Sim, peers: [PeerAt; N]) -> [Held<Vec<u8>>; N
 
 #[expect(clippy::unwrap_used, reason = "a test")]
 /// The bytes of a list, in order.
-fn sorted(held: &Held<Vec<u8>>, key: &str) -> Vec<u8> {
+fn sorted(held: &Replicated<Vec<u8>>, key: &str) -> Vec<u8> {
     let mut list = held.get(key).unwrap().unwrap_or_default();
     list.sort_unstable();
     list
@@ -481,14 +496,14 @@ fn a_peer_that_is_restarted_goes_on_with_its_share() {
     write(&mut sim, again, again_held.set("all", &vec![4])).unwrap();
     sim.run_for(SECOND);
     assert_eq!([&again_held, &held[1]].map(|held| sorted(held, "all")), [[1, 2, 3, 4]; 2]);
-    assert_eq!([&again_held, &held[1]].map(Held::len), [2; 2]);
+    assert_eq!([&again_held, &held[1]].map(Replicated::len), [2; 2]);
 }
 
 #[test]
 fn of_a_map_only_what_was_seen_is_removed() {
     let mut sim = Sim::new(1);
     let peers = ["a", "b"].map(|name| sim.start(name));
-    let open = |builder: HeldBuilder<Vec<u8>>| builder.begin_maps().unwrap();
+    let open = |builder: ReplicatedBuilder<Vec<u8>>| builder.begin_maps().unwrap();
     let maps = peers.map(|at| sim.hold(at, "maps", Raw, open));
     sim.run_until("all are whole", 30 * SECOND, |_| maps.iter().all(|one| one.state().is_whole));
     for field in ["x", "y", "z"] {
@@ -527,7 +542,7 @@ fn a_tag_deletes_what_was_set_with_it() {
     assert_eq!(deleted, 2);
     assert!(held.iter().all(|held| held.len() == 1 && held.get("z").unwrap().is_some()));
     let long = write(&mut sim, peers[0], held[0].set("x", &vec![1]).tag("x".repeat(257)));
-    assert!(matches!(long, Err(HeldError::Publish(_))), "{long:?}");
+    assert!(matches!(long, Err(ReplicatedError::Publish(_))), "{long:?}");
 }
 
 #[test]
@@ -547,11 +562,11 @@ fn values_of_a_mebibyte_arrive_whatever_is_lost() {
         held.iter().all(|held| get(held, "long").as_ref() == Some(&long))
     });
     let joiner = sim.start("d");
-    let late = sim.held(joiner, "carts", LIMIT);
+    let late = sim.replicated(joiner, "carts", LIMIT);
     sim.run_until("it is whole", 60 * SECOND, |_| late.state().is_whole);
     assert!(get(&late, "long").as_ref() == Some(&long));
     let too_long = write(&mut sim, peers[0], held[0].set("long!", &long.into_bytes()));
-    assert!(matches!(too_long, Err(HeldError::TooLong { .. })), "{too_long:?}");
+    assert!(matches!(too_long, Err(ReplicatedError::TooLong { .. })), "{too_long:?}");
 }
 
 #[test]
@@ -560,7 +575,10 @@ fn what_others_have_is_told_by_them_and_no_others_count() {
     sim.start("holds-nothing");
     sim.run_for(SECOND);
     let three = write(&mut sim, peers[0], held[0].set("x", &vec![1]).acked(3));
-    assert!(matches!(three, Err(HeldError::TooFewHolders { wanted: 3, holders: 2 })), "{three:?}");
+    assert!(
+        matches!(three, Err(ReplicatedError::TooFewHolders { wanted: 3, holders: 2 })),
+        "{three:?}"
+    );
     assert_eq!(get(&held[0], "x"), None);
     let before = sim.now();
     write(&mut sim, peers[0], held[0].set("x", &vec![1]).acked(2)).unwrap();
@@ -569,7 +587,7 @@ fn what_others_have_is_told_by_them_and_no_others_count() {
     sim.split(&[0], &[1, 2, 3], true);
     let alone = held[0].set("x", &vec![2]).acked(1).timeout(SECOND / 2);
     let alone = write(&mut sim, peers[0], alone);
-    assert!(matches!(alone, Err(HeldError::Uncopied { wanted: 1, holders: 0 })), "{alone:?}");
+    assert!(matches!(alone, Err(ReplicatedError::Uncopied { wanted: 1, holders: 0 })), "{alone:?}");
     assert_eq!(held[0].get("x").unwrap(), Some(vec![2]), "nothing is undone");
 }
 
@@ -578,7 +596,7 @@ fn values_shorten_the_time_for_which_nothing_else_can_be_repaired() {
     let mut sim = Sim::new(1);
     let options = |name: &str| StartOptions { log_bytes: 1 << 20, ..StartOptions::new(name) };
     let peers = ["a", "b", "c"].map(|name| sim.start_with(options(name)));
-    let held = peers.map(|at| sim.held(at, "carts", LIMIT));
+    let held = peers.map(|at| sim.replicated(at, "carts", LIMIT));
     let [writer, _, users] = peers.map(|at| sim.cache::<u32>(at, "users"));
     sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
     users.reserve("ann").fill(1);
@@ -605,7 +623,7 @@ fn values_shorten_the_time_for_which_nothing_else_can_be_repaired() {
 fn what_a_key_was_before_is_known_as_far_as_there_is_room() {
     let mut sim = Sim::new(1);
     let peers = ["a", "b"].map(|name| sim.start(name));
-    let open = |builder: HeldBuilder<Vec<u8>>| builder.history(3, 100_000).begin().unwrap();
+    let open = |builder: ReplicatedBuilder<Vec<u8>>| builder.history(3, 100_000).begin().unwrap();
     let held = peers.map(|at| sim.hold(at, "past", Raw, open));
     sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
     let mut when = Vec::new();
@@ -624,7 +642,7 @@ fn what_a_key_was_before_is_known_as_far_as_there_is_room() {
         assert_eq!(held.at("x", when[4] + SECOND / 2).unwrap(), Some(vec![4]));
         assert_eq!(held.at("x", when[3]).unwrap(), Some(vec![3]));
         assert_eq!(held.at("x", when[4] + 10 * SECOND).unwrap(), None, "it was deleted");
-        assert!(matches!(held.at("x", when[1]), Err(HeldError::Forgotten)));
+        assert!(matches!(held.at("x", when[1]), Err(ReplicatedError::Forgotten)));
         assert!((100..1_000).contains(&held.state().history_bytes), "{:?}", held.state());
     }
     for number in 0..200 {
@@ -636,7 +654,7 @@ fn what_a_key_was_before_is_known_as_far_as_there_is_room() {
     let late = sim.start("c");
     let late = sim.hold(late, "past", Raw, open);
     sim.run_until("it is whole", 30 * SECOND, |_| late.state().is_whole);
-    assert!(matches!(late.at("x", when[4]), Err(HeldError::Forgotten)), "it was not there");
+    assert!(matches!(late.at("x", when[4]), Err(ReplicatedError::Forgotten)), "it was not there");
     let first = held[0].at("key-0", SystemTime::UNIX_EPOCH + u32::MAX * SECOND);
     assert_eq!(first.unwrap().map(|value| value.len()), Some(1_000), "it is that still");
 }
@@ -661,7 +679,7 @@ fn long_values_that_are_written_at_the_same_time_all_arrive() {
     let of = |at: usize| {
         let (held, value) = (&held[at], &value);
         let writes = (0..WRITES).map(move |number| held.set(format!("{at}/{number}"), value));
-        futures_util::future::try_join_all(writes.map(HeldWrite::into_future))
+        futures_util::future::try_join_all(writes.map(ReplicatedWrite::into_future))
     };
     let both = futures_util::future::join(of(0), of(1));
     let both = finish_all(&mut sim, [peers[0], peers[1]], both);
@@ -681,7 +699,10 @@ fn an_update_changes_the_value_and_not_how_long_it_lives() {
     assert_eq!((meta.bytes, meta.tags), (2, vec![b"red".to_vec()]));
     assert!(meta.ends_in.is_some_and(|left| left < 6 * SECOND), "{:?}", meta.ends_in);
     let long = write(&mut sim, peers[0], held[0].set(vec![0; 33_000], &vec![1]));
-    assert!(matches!(long, Err(HeldError::KeyLength { len: 33_000, max: 32_000 })), "{long:?}");
+    assert!(
+        matches!(long, Err(ReplicatedError::KeyLength { len: 33_000, max: 32_000 })),
+        "{long:?}"
+    );
 }
 
 #[test]
@@ -723,8 +744,9 @@ fn what_is_restored_in_parts_counts_once() {
         let (name, append) = (["a", "b"][at], |old: Vec<u8>, new: Vec<u8>| [old, new].concat());
         let peer = start_anew(&mut sim, name, at);
         let path = dir.path().join(name);
-        let open =
-            |builder: HeldBuilder<_>| builder.fold("append", append).restore(path).begin().unwrap();
+        let open = |builder: ReplicatedBuilder<_>| {
+            builder.fold("append", append).restore(path).begin().unwrap()
+        };
         let held = sim.hold(peer, "lists", Raw, open);
         sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
         sim.run_for(30 * SECOND);

@@ -4,7 +4,7 @@ use std::slice;
 use std::time::Duration;
 
 use super::holding::{get, set, write};
-use crate::coherence::Held;
+use crate::coherence::Replicated;
 use crate::sim::{Note, PeerAt, Plant, Sim, StartOptions};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -26,8 +26,8 @@ fn finds(plant: Plant, script: impl Fn(&mut Sim, [PeerAt; 3]) -> bool) {
 }
 
 /// Opens the namespace, and waits until the peer says that it has all of it.
-fn open(sim: &mut Sim, at: PeerAt) -> Held<Vec<u8>> {
-    let held = sim.held(at, "carts", 1 << 20);
+fn open(sim: &mut Sim, at: PeerAt) -> Replicated<Vec<u8>> {
+    let held = sim.replicated(at, "carts", 1 << 20);
     while !held.state().is_whole {
         assert!(sim.now() < 60 * SECOND, "it is never whole");
         sim.step();

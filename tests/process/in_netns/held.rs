@@ -1,7 +1,7 @@
 //! Values that the mesh holds, on hosts of their own and under loss.
 
 use pollster::block_on;
-use weft::{Held, Mesh, Raw};
+use weft::{Mesh, Raw, Replicated};
 
 use super::{PORT, start_on};
 use crate::agents::wait_until;
@@ -20,12 +20,13 @@ fn holders_have_the_same_at_40_percent_loss_also_who_comes_then() {
         // The first one looks for nobody, and so knows at once that it is the first.
         let seeds = Some(&seed).filter(|_| host.ip != net.hosts()[0].ip);
         let mesh = start_on(host, builder.insecure(true).seeds(seeds.cloned()));
-        let held = block_on(mesh.held::<String>("carts", Raw).open()).expect("a free name");
+        let held = block_on(mesh.replicated::<String>("carts", Raw).open()).expect("a free name");
         let add = |old: u64, new| old + new;
-        let sums = mesh.held("sums", Raw).fold("sum", add).open();
+        let sums = mesh.replicated("sums", Raw).fold("sum", add).open();
         (mesh, held, block_on(sums).expect("a free name"))
     };
-    let mut holders: Vec<(Mesh, Held<String>, Held<u64>)> = (0..HOSTS - 1).map(hold).collect();
+    let mut holders: Vec<(Mesh, Replicated<String>, Replicated<u64>)> =
+        (0..HOSTS - 1).map(hold).collect();
     net.drop_random(40);
     std::thread::scope(|scope| {
         for (place, (_, held, sums)) in holders.iter().enumerate() {
@@ -42,13 +43,13 @@ fn holders_have_the_same_at_40_percent_loss_also_who_comes_then() {
         }
     });
     holders.push(hold(HOSTS - 1));
-    let all = |held: &Held<String>| -> Vec<(Vec<u8>, String)> {
+    let all = |held: &Replicated<String>| -> Vec<(Vec<u8>, String)> {
         held.scan("").map(|(key, value)| (key, value.expect("text"))).collect()
     };
     wait_until("all have the same", SOON, || {
         let first = all(&holders[0].1);
         let sum = Some((KEYS * (HOSTS - 1)) as u64);
-        let agrees = |(_, held, sums): &(Mesh, Held<String>, Held<u64>)| {
+        let agrees = |(_, held, sums): &(Mesh, Replicated<String>, Replicated<u64>)| {
             all(held) == first && sums.get("all").expect("a number") == sum
         };
         first.len() > KEYS / 2 && holders.iter().all(agrees)

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use pollster::block_on;
 use serde_json::Value;
 use tempfile::NamedTempFile;
-use weft::{Cache, Held, Mesh, Raw, Stage};
+use weft::{Cache, Mesh, Raw, Replicated, Stage};
 use weft_proto::limits::LOG_BYTES_DEFAULT;
 use weft_proto::rng::mix;
 
@@ -28,7 +28,7 @@ const YOUNG: Duration = Duration::from_secs(12);
 struct Application {
     mesh: Mesh,
     users: Cache<()>,
-    carts: Held<String>,
+    carts: Replicated<String>,
 }
 
 struct World {
@@ -72,7 +72,7 @@ impl World {
             for host in each..2 * each {
                 let mesh = world.join(region, host, PORT);
                 let users = mesh.cache("users").expect("a free name");
-                let carts = block_on(mesh.held("carts", Raw).open()).expect("a free name");
+                let carts = block_on(mesh.replicated("carts", Raw).open()).expect("a free name");
                 world.applications.push(Application { mesh, users, carts });
             }
         }

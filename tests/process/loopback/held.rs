@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tokio::task::JoinSet;
-use weft::{Held, HeldError, Json, Mesh, Postcard, Raw};
+use weft::{Json, Mesh, Postcard, Raw, Replicated, ReplicatedError};
 
 use super::{all_see_each_other, eventually, peer, start};
 use crate::agents::{Agent, wait_until};
 use crate::support::{SOON, WEFT, loopback_agent};
 
-async fn hold(mesh: &Mesh) -> Held<String> {
-    let opened = tokio::time::timeout(SOON, mesh.held("carts", Raw).open()).await;
+async fn hold(mesh: &Mesh) -> Replicated<String> {
+    let opened = tokio::time::timeout(SOON, mesh.replicated("carts", Raw).open()).await;
     opened.expect("it knows soon what there is").expect("a free name")
 }
 
-fn all_of(held: &Held<String>) -> BTreeMap<Vec<u8>, String> {
+fn all_of(held: &Replicated<String>) -> BTreeMap<Vec<u8>, String> {
     held.scan("").map(|(key, value)| (key, value.expect("text"))).collect()
 }
 
@@ -82,9 +82,9 @@ async fn a_peer_that_writes_values_in_another_way_is_refused_and_told_who_disagr
     let meshes = [first, start(peer("codecs", "second").seed(seed)).await];
     all_see_each_other(&meshes).await;
     let _held = hold(&meshes[0]).await;
-    let other = tokio::time::timeout(SOON, meshes[1].held::<u64>("carts", Json).open()).await;
+    let other = tokio::time::timeout(SOON, meshes[1].replicated::<u64>("carts", Json).open()).await;
     match other.expect("it is told soon") {
-        Err(HeldError::Terms { peer, theirs, ours }) => {
+        Err(ReplicatedError::Terms { peer, theirs, ours }) => {
             assert_eq!([&*peer, &*theirs, &*ours], ["first", "raw", "json"]);
         }
         other => panic!("{other:?}"),
@@ -98,12 +98,13 @@ async fn a_peer_with_a_tenth_of_the_memory_is_refused_and_the_others_go_on() {
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("limits", "small").seed(seed)).await];
     all_see_each_other(&meshes).await;
-    let open = |mesh: &Mesh, bytes| mesh.held::<String>("carts", Raw).limit_bytes(bytes).open();
+    let open =
+        |mesh: &Mesh, bytes| mesh.replicated::<String>("carts", Raw).limit_bytes(bytes).open();
     let held = open(&meshes[0], BYTES).await.expect("a free name");
     let small = tokio::time::timeout(SOON, open(&meshes[1], BYTES / 10)).await;
     let small = small.expect("it is told soon");
     assert!(
-        matches!(small, Err(HeldError::Limit { theirs, .. }) if theirs == BYTES as u64),
+        matches!(small, Err(ReplicatedError::Limit { theirs, .. }) if theirs == BYTES as u64),
         "{small:?}"
     );
     held.set("ann", &"3 apples".to_owned()).await.expect("there is room");
@@ -123,8 +124,8 @@ async fn values_of_any_type_are_the_same_on_all_peers() {
     all_see_each_other(&meshes).await;
     let cart = Cart { items: vec![("apples".to_owned(), 3)], note: None };
     let (open_json, open_short) = (
-        |mesh: &Mesh| mesh.held::<Cart>("json", Json).open(),
-        |mesh: &Mesh| mesh.held::<Cart>("short", Postcard).open(),
+        |mesh: &Mesh| mesh.replicated::<Cart>("json", Json).open(),
+        |mesh: &Mesh| mesh.replicated::<Cart>("short", Postcard).open(),
     );
     let first = (open_json(&meshes[0]).await.unwrap(), open_short(&meshes[0]).await.unwrap());
     let other = (open_json(&meshes[1]).await.unwrap(), open_short(&meshes[1]).await.unwrap());
@@ -142,7 +143,7 @@ async fn updates_of_one_peer_lose_none_of_each_other() {
     const TASKS: u64 = 8;
     const EACH: u64 = 50;
     let mesh = start(peer("updates", "first")).await;
-    let counts = mesh.held::<u64>("counts", Json).open().await.expect("a free name");
+    let counts = mesh.replicated::<u64>("counts", Json).open().await.expect("a free name");
     let tasks: Vec<_> = (0..TASKS)
         .map(|_| {
             let counts = counts.clone();
@@ -261,7 +262,8 @@ async fn ten_on_one_peer_and_five_on_another_are_fifteen_on_both() {
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("sums", "second").seed(seed)).await];
     all_see_each_other(&meshes).await;
-    let open = |mesh: &Mesh| mesh.held("stock", Raw).fold("sum", |old: u64, new| old + new).open();
+    let open =
+        |mesh: &Mesh| mesh.replicated("stock", Raw).fold("sum", |old: u64, new| old + new).open();
     let (one, other) = (open(&meshes[0]).await.unwrap(), open(&meshes[1]).await.unwrap());
     let (ten, five) = tokio::join!(one.set("apples", &10), other.set("apples", &5));
     ten.and(five).expect("there is room");
@@ -269,8 +271,8 @@ async fn ten_on_one_peer_and_five_on_another_are_fifteen_on_both() {
         [&one, &other].iter().all(|held| held.get("apples").unwrap() == Some(15))
     })
     .await;
-    let terms = meshes[1].held::<u64>("stock", Raw).open().await;
-    assert!(matches!(terms, Err(HeldError::Terms { .. })), "{terms:?}");
+    let terms = meshes[1].replicated::<u64>("stock", Raw).open().await;
+    assert!(matches!(terms, Err(ReplicatedError::Terms { .. })), "{terms:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use pollster::block_on;
-use weft::{Cache, HeldError, Mesh, PublishError, Raw, Written};
+use weft::{Cache, Mesh, PublishError, Raw, ReplicatedError, Written};
 
 use super::stale::{MARK, Reader, SEED, has_stopped};
 use super::{peer, start};
@@ -117,7 +117,7 @@ fn wrong<const N: usize>(answers: [bool; N]) -> i32 {
 async fn in_a_fork_values_expire_and_writes_are_refused() {
     let mesh = start(peer("fork", "parent")).await;
     let (mortal, kept) = (mortal(&mesh), mesh.cache::<u32>("kept").unwrap());
-    let visits = mesh.held("visits", Raw).fold("sum", |old: u64, new| old + new);
+    let visits = mesh.replicated("visits", Raw).fold("sum", |old: u64, new| old + new);
     let visits = visits.open().await.expect("a free name");
     write(&kept, b"key", 1).expect("nothing refuses it");
     write(&mortal, b"key", 1).expect("nothing refuses it");
@@ -130,8 +130,8 @@ async fn in_a_fork_values_expire_and_writes_are_refused() {
             write(&kept, b"key", 2) == Err(PublishError::Closed),
             kept.invalidate("key").blocking() == Err(PublishError::Closed),
             kept.get("key") == Some(1),
-            matches!(block_on(visits.set("key", &1).into_future()), Err(HeldError::Over)),
-            matches!(visits.get("key"), Err(HeldError::Over)),
+            matches!(block_on(visits.set("key", &1).into_future()), Err(ReplicatedError::Over)),
+            matches!(visits.get("key"), Err(ReplicatedError::Over)),
         ])
     });
     assert_eq!(answer, 0, "which answer of the child was wrong");

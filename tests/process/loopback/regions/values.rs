@@ -1,15 +1,16 @@
 //! Values that the mesh holds, in two regions that each hold all of them.
 
 use futures_util::future::join_all;
-use weft::{Held, Raw};
+use weft::{Raw, Replicated};
 
 use super::*;
 
 /// On each peer of a region.
-type Carts = Vec<Held<String>>;
+type Carts = Vec<Replicated<String>>;
 
 async fn carts(region: &Region) -> Carts {
-    let open = region.meshes.iter().map(|mesh| async { mesh.held("carts", Raw).open().await });
+    let open =
+        region.meshes.iter().map(|mesh| async { mesh.replicated("carts", Raw).open().await });
     join_all(open).await.into_iter().map(|held| held.expect("it opens")).collect()
 }
 
@@ -19,7 +20,7 @@ fn carries(mesh: &Mesh, other: &str) -> GatewayBuilder {
 
 /// Waits until all have the same, and returns it.
 async fn same(carts: &[&Carts]) -> Vec<(Vec<u8>, String)> {
-    let all = |held: &Held<String>| {
+    let all = |held: &Replicated<String>| {
         let mut all: Vec<_> =
             held.scan("").map(|(key, value)| (key, value.expect("a text"))).collect();
         all.sort_unstable();
@@ -94,10 +95,10 @@ async fn what_a_log_has_lost_of_values_crosses_all_the_same_and_none_is_gone_mea
     // Only then do they hold it.
     let open = |region: &Region| {
         let meshes = [0, 2].map(|at| region.meshes[at].clone());
-        join_all(meshes.map(|mesh| async move { mesh.held("carts", Raw).open().await }))
+        join_all(meshes.map(|mesh| async move { mesh.replicated("carts", Raw).open().await }))
     };
     let (here, there) = tokio::join!(open(&eu), open(&us));
-    let [here, there] = [here, there].map(|all: Vec<Result<Held<Vec<u8>>, _>>| {
+    let [here, there] = [here, there].map(|all: Vec<Result<Replicated<Vec<u8>>, _>>| {
         all.into_iter().map(|held| held.expect("it opens")).collect::<Vec<_>>()
     });
     for number in 0..400 {
@@ -133,7 +134,7 @@ async fn a_counter_counts_once_also_where_two_regions_have_peers_of_one_name() {
         start(seed.into_iter().fold(builder, |one, seed| one.seed(seed.status().addr.to_string())))
     };
     let sum = async |mesh: &Mesh| {
-        let visits = mesh.held("visits", Raw).fold("sum", |old: u64, new| old + new);
+        let visits = mesh.replicated("visits", Raw).fold("sum", |old: u64, new| old + new);
         visits.open().await.expect("it opens")
     };
     let (eu, us) = (same_name("eu", None, "gate").await, same_name("us", None, "gate").await);
@@ -189,6 +190,6 @@ async fn an_older_write_that_comes_later_is_ignored_and_counted() {
     regions.pause("eu", false).await.expect("held");
     has_all(&eu, &us).await;
     assert_eq!(same(&[&eu_carts, &us_carts]).await, [(b"ann".to_vec(), "newer".to_owned())]);
-    let counts = |held: &Held<String>| (held.state().ignored, held.state().conflicts);
+    let counts = |held: &Replicated<String>| (held.state().ignored, held.state().conflicts);
     assert_eq!([&eu_carts[2], &us_carts[2]].map(counts), [(0, 0), (1, 1)]);
 }
