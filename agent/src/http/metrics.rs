@@ -1,4 +1,4 @@
-//! `GET /metrics`: the mesh's numbers, this interface's and the process's, as Prometheus text.
+//! `GET /metrics`: mesh, agent and process metrics in the Prometheus text format.
 
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -25,13 +25,13 @@ fn own_families(ready: bool) -> Vec<Family> {
     vec![
         gauge(
             "weft_build_info",
-            "Always 1; the label says which version runs.",
+            "Always 1. The label gives the version of the running build.",
             vec![("version", version)],
             1.0,
         ),
         gauge(
             "weft_ready",
-            "1 when every gate of /readyz is open.",
+            "1 if every readiness check of /readyz passes, otherwise 0.",
             Vec::new(),
             f64::from(u8::from(ready)),
         ),

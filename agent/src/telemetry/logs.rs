@@ -1,4 +1,4 @@
-//! Log lines: on stderr only, so that stdout stays data.
+//! Logging setup. Logs go to stderr through a lossy queue; stdout is reserved for data.
 
 use std::io::IsTerminal as _;
 use std::str::FromStr;
@@ -21,7 +21,7 @@ impl FromStr for LogFormat {
         match text {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            _ => Err(format!("\"{text}\" is not a log format: text or json")),
+            _ => Err(format!("\"{text}\" is not a log format: expected text or json")),
         }
     }
 }
@@ -38,8 +38,8 @@ fn filter(directives: &str) -> Result<EnvFilter, String> {
     let parsed = known.then(|| EnvFilter::builder().parse(directives).ok()).flatten();
     parsed.ok_or_else(|| {
         format!(
-            "\"{directives}\" is not a log filter: write a level (error, warn, info, debug, \
-             trace) or TARGET=LEVEL,..."
+            "\"{directives}\" is not a log filter: expected a level (off, error, warn, info, \
+             debug, trace) or TARGET=LEVEL,..."
         )
     })
 }

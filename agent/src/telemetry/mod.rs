@@ -1,7 +1,7 @@
-//! What the process says about itself: log lines on stderr, and metrics as Prometheus text.
+//! Logs and metrics of the agent process.
 //!
-//! Numbers come from the mesh and from `/proc`; this module only shapes them. It keeps no state,
-//! opens no port and knows nothing of peers.
+//! Metric values come from the mesh and from `/proc`. This module only formats them: it keeps no
+//! state and opens no port.
 
 #[cfg(feature = "cli")]
 pub(crate) mod logs;

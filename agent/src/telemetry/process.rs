@@ -1,6 +1,6 @@
-//! The process's own figures, under the names that every Prometheus dashboard knows.
+//! The standard Prometheus `process_*` metrics.
 //!
-//! Read from `/proc` when asked; where there is none (or it can't be read) the list is empty.
+//! Values are read from `/proc` on each scrape. A metric is omitted if its source is unreadable.
 
 use weft::{Family, MetricKind};
 
@@ -28,18 +28,23 @@ pub(crate) fn families() -> Vec<Family> {
     if let Some((cpu_seconds, threads)) = stat(&read("/proc/self/stat")) {
         add(
             "process_cpu_seconds_total",
-            "Processor time used, user and system.",
+            "Total user and system CPU time, in seconds.",
             MetricKind::Counter,
             cpu_seconds,
         );
-        add("process_threads", "Threads of the process.", MetricKind::Gauge, threads);
+        add("process_threads", "Number of OS threads.", MetricKind::Gauge, threads);
     }
     if let Some(bytes) = resident_bytes(&read("/proc/self/status")) {
-        add("process_resident_memory_bytes", "Memory held in RAM.", MetricKind::Gauge, bytes);
+        add(
+            "process_resident_memory_bytes",
+            "Resident memory size, in bytes.",
+            MetricKind::Gauge,
+            bytes,
+        );
     }
     if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
         let open = f64::from(u32::try_from(entries.count()).unwrap_or(u32::MAX));
-        add("process_open_fds", "Open file descriptors.", MetricKind::Gauge, open);
+        add("process_open_fds", "Number of open file descriptors.", MetricKind::Gauge, open);
     }
     families
 }

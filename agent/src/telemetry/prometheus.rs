@@ -1,8 +1,8 @@
-//! Renders metrics in Prometheus' text format, version 0.0.4.
+//! Encoder for the Prometheus text exposition format, version 0.0.4.
 //!
-//! In: families with their samples. Out: text in the order given, with one `HELP` and one `TYPE`
-//! line a family and everything escaped that has to be. Names are ours and constant, so they are
-//! asserted and not escaped; label values may be anything.
+//! Families are written in the order given, each with one `HELP` and one `TYPE` line. Help texts
+//! and label values are escaped. Metric and label names are constants, so they are only asserted
+//! to be valid.
 
 use std::fmt::{self, Write as _};
 
