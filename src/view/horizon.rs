@@ -1,22 +1,30 @@
-//! What a peer can prove about how fresh its caches are, for people and for metrics.
+//! Status and policy types for the horizon, a peer's freshness watermark.
 
 use std::time::Duration;
 
-/// What a peer that was declared dead, and has not come back, does to the bound.
+/// Controls whether the horizon waits for a peer that has been declared down.
+///
+/// The horizon is the time up to which this peer has applied every record issued in the mesh. A
+/// peer that is down may be alive and writing behind a partition, so the policy chooses between
+/// cache availability and a staleness bound that holds during partitions. Set it with
+/// [`MeshBuilder::horizon_policy`](crate::MeshBuilder::horizon_policy).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "lowercase"))]
 #[non_exhaustive]
 pub enum HorizonPolicy {
-    /// After a grace it no longer counts, and the bound holds among the peers that can be reached.
+    /// Excludes the peer after a [grace period](crate::MeshBuilder::horizon_grace). The staleness
+    /// bound then covers only reachable peers. This is the default.
     #[default]
     Available,
-    /// It may be alive across a split, so the horizon stands still until it is back, a newer life
-    /// of it has taken over, or an operator has it forgotten.
+    /// Stops the horizon until the peer returns, restarts under the same name or is removed with
+    /// [`Mesh::forget`](crate::Mesh::forget). Meanwhile, reads with a staleness bound miss unless
+    /// the value was loaded within that bound.
     Strict,
 }
 
 impl HorizonPolicy {
-    /// The policy as people write it.
+    /// Returns the policy's name as written in configuration: `available` or `strict`.
+    #[doc(alias = "as_str")]
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -26,18 +34,22 @@ impl HorizonPolicy {
     }
 }
 
-/// How fresh the caches of this process provably are.
+/// The state of the horizon: the freshness watermark that bounds how stale this peer's caches are.
+///
+/// Returned by [`Mesh::horizon`](crate::Mesh::horizon). See `docs/consistency.md` for the
+/// guarantee and its limits.
+#[doc(alias = "watermark")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct HorizonStatus {
-    /// Everything that members issued longer ago than this is applied here. `None` while nothing is
-    /// proven, as before joining.
+    /// The age of the horizon. This peer has applied every record that members issued longer ago
+    /// than this. `None` until a horizon is established, for example before the peer has joined.
     pub age: Option<Duration>,
-    /// What dead peers do to it.
+    /// How the horizon treats peers that are down.
     pub policy: HorizonPolicy,
-    /// The bound leaves out peers that can't be reached: it holds among the others only.
+    /// Whether the horizon excludes unreachable peers. If so, the bound does not cover their writes.
     pub among_reachable: bool,
-    /// The peer whose stream holds the bound back most, if any but this one does.
+    /// The name of the peer whose stream delays the horizon most, or `None` if no other peer does.
     pub held_back_by: Option<String>,
 }

@@ -1,48 +1,52 @@
-//! The metrics of a mesh: one table, with a row for each, of which its field and what exporters show
-//! of it are made.
+//! Mesh metrics and their conversion to Prometheus-style metric families.
+//!
+//! One table declares each metric's field, type, exported name and help text.
 
 use std::time::Duration;
 
 use weft_cache::CacheStats;
 use weft_proto::time::Times;
 
-/// Whether a metric only rises.
+/// The type of a metric, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only rises.
+    /// A cumulative value that never decreases.
     Counter,
-    /// Rises and falls.
+    /// A value that can increase and decrease.
     Gauge,
-    /// How long things took.
+    /// A distribution of durations.
     Histogram,
 }
 
-/// One sample: its labels and its value.
+/// One sample of a metric: its `(name, value)` label pairs and its value.
 pub type Sample = (Vec<(&'static str, String)>, f64);
 
-/// One metric: name, help text, kind and samples.
+/// A metric family: a named metric with its help text, type and samples.
+///
+/// Returned by [`Metrics::families`].
+#[doc(alias = "MetricFamily")]
 #[derive(Clone, Debug)]
 pub struct Family {
-    /// The full name, with the `weft_` prefix.
+    /// The full metric name, including the `weft_` prefix.
     pub name: &'static str,
-    /// One sentence.
+    /// A short description, suitable for a Prometheus `HELP` line.
     pub help: &'static str,
-    /// Counter or gauge.
+    /// Whether the metric is a counter, a gauge or a histogram.
     pub kind: MetricKind,
-    /// At least one, unless it is a histogram.
+    /// The samples of a counter or gauge. Empty for a histogram.
     pub samples: Vec<Sample>,
-    /// Those of a histogram, with their labels.
+    /// The distributions of a histogram, each with its labels. Empty for other metric types.
     pub times: Vec<(Vec<(&'static str, String)>, Times)>,
 }
 
-/// A count for each direction.
+/// A pair of counters for inbound and outbound traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Traffic {
-    /// In.
+    /// The inbound count.
     pub received: u64,
-    /// Out.
+    /// The outbound count.
     pub sent: u64,
 }
 
@@ -53,29 +57,37 @@ type Labelled = Vec<(&'static str, u64)>;
 /// metric, and the label of one that has several samples.
 macro_rules! metrics {
     ($($(#[doc = $help:literal])+ $field:ident: $type:ty, $kind:ident $name:literal $(by $label:literal)?;)+) => {
-        /// Counters and gauges since the start. Counters only rise; sizes are in bytes.
+        /// A snapshot of a peer's metrics, returned by [`Mesh::metrics`](crate::Mesh::metrics).
+        ///
+        /// Counters start at zero when the peer starts and never decrease. Sizes are in bytes. Use
+        /// [`families`](Self::families) to export the metrics; `docs/reference/metrics.md` lists
+        /// their exported names.
         #[derive(Clone, Debug, Default)]
         #[cfg_attr(feature = "serde", derive(serde::Serialize))]
         #[non_exhaustive]
         pub struct Metrics {
             $($(#[doc = $help])+ pub $field: $type,)+
-            /// What each cache holds and has done, by its namespace.
+            /// The statistics of each cache, by namespace.
             pub caches: Vec<(String, CacheStats)>,
-            /// What is [shown](crate::Cache::show_figures) with those of each cache.
+            /// Additional metrics [registered](crate::Cache::show_figures) on each cache, by
+            /// namespace, as `(name, value, help)`.
             pub figures: Vec<(String, Vec<(&'static str, u64, &'static str)>)>,
-            /// What each held namespace takes.
+            /// The metrics of each replicated namespace.
+            #[doc(alias = "replicated")]
             pub held: Vec<ReplicatedMetrics>,
-            /// How long publishers waited that found the queue full.
+            /// Time that publishers spent waiting because the publish queue was full.
             #[cfg_attr(feature = "serde", serde(skip))]
             pub publish_wait_times: Times,
-            /// How long it took until records were here that had to be asked for.
+            /// Time taken to recover missing records by repair.
             #[cfg_attr(feature = "serde", serde(skip))]
             pub repair_times: Times,
         }
 
         impl Metrics {
-            /// The metrics as families, for exporters. Labels are bounded: reasons, directions, and the
-            /// namespaces of this process.
+            /// Returns the metrics as named families, for use in an exporter.
+            ///
+            /// Label cardinality is bounded: values come from fixed sets, such as reasons and
+            /// directions, or are the namespaces of this process.
             #[must_use]
             pub fn families(&self) -> Vec<Family> {
                 let mut families = vec![$(Family {
@@ -95,125 +107,133 @@ macro_rules! metrics {
 }
 
 metrics! {
-    /// Records of this peer that were numbered.
+    /// Records published by this peer that were assigned a sequence number.
     records_issued: u64, Counter "weft_records_issued_total";
-    /// Records of other peers that were applied.
+    /// Records from other peers applied by this peer.
     records_applied: u64, Counter "weft_records_applied_total";
-    /// Batches of this peer.
+    /// Batches of records published by this peer.
     batches_issued: u64, Counter "weft_batches_issued_total";
-    /// Batches of other peers that were applied.
+    /// Batches from other peers applied by this peer.
     batches_applied: u64, Counter "weft_batches_applied_total";
-    /// Batches that arrived though they were applied before.
+    /// Batches received again after they had been applied.
     batches_duplicate: u64, Counter "weft_batches_duplicate_total";
-    /// Batches passed on for other peers.
+    /// Batches forwarded on behalf of other peers.
     batches_relayed: u64, Counter "weft_batches_relayed_total";
-    /// Batches sent in answer to pulls.
+    /// Batches retransmitted in response to repair requests.
     batches_repaired: u64, Counter "weft_batches_repaired_total";
-    /// Bytes of own batches before compression.
+    /// Bytes of batches published by this peer, before compression.
     batch_bytes_raw: u64, Counter "weft_batch_raw_bytes_total";
-    /// Bytes of own batches after compression.
+    /// Bytes of batches published by this peer, after compression.
     batch_bytes_wire: u64, Counter "weft_batch_wire_bytes_total";
-    /// Requests for missing records.
+    /// Repair requests sent for missing records.
     pulls_sent: u64, Counter "weft_pulls_sent_total";
-    /// Requests of other peers that were answered.
+    /// Repair requests from other peers that this peer answered.
     pulls_answered: u64, Counter "weft_pulls_answered_total";
-    /// Streams with records known to exist and not applied.
+    /// Streams with records that are known to exist but have not been applied yet.
     repairs_open: u64, Gauge "weft_repairs_open";
-    /// Times caches, or the parts of them that were touched, were flushed because records could not
-    /// be had.
+    /// Full or partial cache flushes caused by records that could not be recovered.
     flushes: Labelled, Counter "weft_flushes_total" by "reason";
-    /// Streams of peers that are gone, forgotten because everyone had all of them.
+    /// Streams of departed peers discarded after every member had applied them completely.
     streams_forgotten: u64, Counter "weft_streams_forgotten_total";
-    /// Stamps too far in the future to be followed.
+    /// Received timestamps that were too far in the future to advance this peer's logical clock.
     stamps_ahead: u64, Counter "weft_stamps_ahead_total";
-    /// Packets or sections without effect, by reason.
+    /// Received packets or packet sections that were discarded.
     drops: Labelled, Counter "weft_packets_dropped_total" by "reason";
-    /// Sections and relayed batches that found a full queue; repeated or repaired.
+    /// Outgoing packet sections and relayed batches dropped at a full queue, to be resent or
+    /// repaired.
     unsaid: Labelled, Counter "weft_sections_unsaid_total" by "queue";
-    /// Datagrams, by direction.
+    /// UDP datagrams received and sent.
     packets: Traffic, Counter "weft_packets_total" by "direction";
-    /// Bytes of datagrams with their IP and UDP headers, by direction.
+    /// Bytes received and sent, including IP and UDP headers.
     packet_bytes: Traffic, Counter "weft_packet_bytes_total" by "direction";
-    /// System calls on the sockets, by direction.
+    /// Receive and send system calls on the mesh sockets.
     socket_calls: Traffic, Counter "weft_socket_calls_total" by "direction";
-    /// Datagrams the system refused to send.
+    /// Datagrams that the operating system refused to send.
     send_errors: u64, Counter "weft_send_errors_total";
-    /// Datagrams not taken by a full send buffer in time; repaired.
+    /// Datagrams dropped because the socket send buffer stayed full. Repair recovers their records.
     packets_unsent: u64, Counter "weft_packets_unsent_total";
-    /// Datagrams the kernel dropped at a full receive buffer; repaired.
+    /// Datagrams dropped by the kernel at a full receive buffer. Repair recovers their records.
     kernel_drops: u64, Counter "weft_kernel_drops_total";
-    /// Live members, this peer included.
+    /// Live members, including this peer.
     members_live: u64, Gauge "weft_members";
-    /// 1 while this peer takes part; 0 once it has left, or its loop has failed.
+    /// 1 while this peer participates in the mesh, 0 after it has left or its event loop has
+    /// failed.
     running: bool, Gauge "weft_mesh_running";
-    /// Everything members issued longer ago is applied; +Inf while nothing is proven.
+    /// Age of the horizon: all records issued longer ago than this have been applied. +Inf until a
+    /// horizon is established.
     horizon_lag: Option<Duration>, Gauge "weft_horizon_lag_seconds";
-    /// Whether the horizon leaves out peers that can't be reached.
+    /// 1 if the horizon excludes unreachable peers, otherwise 0.
     horizon_among_reachable: bool, Gauge "weft_horizon_among_reachable";
-    /// Whether a multicast group was joined.
+    /// 1 if this peer has joined a multicast group, otherwise 0.
     multicast: bool, Gauge "weft_multicast";
-    /// Most bytes that may be outstanding to the slowest receiver.
+    /// Flow-control window: the maximum bytes that the slowest receiver may leave unacknowledged.
     window_bytes: u64, Gauge "weft_window_bytes";
-    /// Bytes not yet confirmed by the slowest receiver that counts.
+    /// Bytes not yet acknowledged by the slowest receiver that is not lagging.
     outstanding_bytes: u64, Gauge "weft_outstanding_bytes";
-    /// Receivers left to pull because they made no progress.
+    /// Receivers excluded from flow control because they made no progress. They catch up by repair.
     receivers_lagging: u64, Gauge "weft_receivers_lagging";
-    /// Bytes in the log.
+    /// Size of the repair log in bytes.
     log_bytes: u64, Gauge "weft_log_bytes";
-    /// Most bytes the log may hold.
+    /// Maximum size of the repair log in bytes.
     log_bytes_max: u64, Gauge "weft_log_limit_bytes";
-    /// Bytes of summaries of what the log dropped.
+    /// Bytes used by summaries of records evicted from the repair log.
     log_summary_bytes: u64, Gauge "weft_log_summaries_bytes";
-    /// Records waiting to be sent.
+    /// Records waiting in the publish queue.
     queue_records: u64, Gauge "weft_queue_records";
-    /// Most records that may wait before publishers do.
+    /// Capacity of the publish queue in records. Publishers wait while it is full.
     queue_records_max: u64, Gauge "weft_queue_limit_records";
-    /// Records known to exist and not applied.
+    /// Records that are known to exist but have not been applied yet.
     records_missing: u64, Gauge "weft_records_missing";
-    /// Directory messages, or parts of them, that were dropped, by reason; gossip repeats them.
+    /// Member metadata messages or fragments that were dropped. Gossip resends them.
     directory_drops: Labelled, Counter "weft_directory_dropped_total" by "reason";
-    /// How long the caches' housekeeping has been due; memory waits for it.
+    /// Time by which cache maintenance is overdue. Memory of removed entries is not freed until it
+    /// runs.
     housekeeping_late: Duration, Gauge "weft_housekeeping_late_seconds";
-    /// Values that panicked as this process dropped them.
+    /// Cached values whose destructor panicked.
     drop_panics: u64, Counter "weft_value_drop_panics_total";
-    /// Log events that the program's subscriber never got to, or panicked at, by reason.
+    /// Log events lost because the tracing subscriber was too slow or panicked.
     log_events_lost: Labelled, Counter "weft_log_events_lost_total" by "reason";
-    /// Callers who waited for acknowledgements, by how that ended; and peers that confirmed late.
+    /// Finished waits for acknowledgements, by outcome. The result late counts peers that
+    /// acknowledged after the timeout.
     acks: Labelled, Counter "weft_acks_total" by "result";
-    /// Callers who wait for acknowledgements now.
+    /// Callers currently waiting for acknowledgements.
     acks_waiting: u64, Gauge "weft_acks_waiting";
-    /// Callers who waited for other regions, by how that ended.
+    /// Finished waits for other regions, by outcome.
     operations: Labelled, Counter "weft_operations_total" by "result";
-    /// Callers who wait for other regions now.
+    /// Callers currently waiting for other regions.
     operations_pending: u64, Gauge "weft_operations_pending";
-    /// How long those waited whose writes came far enough.
+    /// Total time spent in successful waits for other regions.
     operations_waited: Duration, Counter "weft_operations_waited_seconds_total";
-    /// Watchers of what is applied here.
+    /// Active watchers on this peer.
     watchers: u64, Gauge "weft_watchers";
-    /// Pages of the log read for watchers that were slow, came back, or lacked something.
+    /// Repair log pages read for watchers that fell behind, resumed from a cursor or had a gap to
+    /// fill.
     watch_pages: u64, Counter "weft_watch_pages_total";
-    /// Records that watchers asked for, and that the log did not have.
+    /// Records requested by watchers that the repair log did not have.
     watch_records_missing: u64, Counter "weft_watch_records_missing_total";
 }
 
-/// A namespace whose values this process holds.
+/// The metrics of this peer's replica of one [replicated](crate::Replicated) namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct ReplicatedMetrics {
-    /// Its name.
+    /// The name of the namespace.
     pub namespace: String,
-    /// Whether it has all values, as far as it knows.
+    /// Whether the replica is synchronised: as far as it knows, it has every value.
+    #[doc(alias = "synchronised")]
     pub is_whole: bool,
-    /// Values.
+    /// The number of values in the replica.
     pub entries: u64,
-    /// Their bytes, with those of their keys and entries.
+    /// The size of the replica in bytes, including keys and per-entry overhead.
     pub bytes: u64,
-    /// How many there may be.
+    /// The maximum size of the replica in bytes.
     pub limit: u64,
-    /// See [`ReplicatedState::conflicts`](crate::ReplicatedState::conflicts).
+    /// The number of concurrent writes by other peers that lost to a write by this peer. See
+    /// [`ReplicatedState::conflicts`](crate::ReplicatedState::conflicts).
     pub conflicts: u64,
-    /// See [`ReplicatedState::ignored`](crate::ReplicatedState::ignored).
+    /// The number of writes ignored because a newer write of the key had been applied. See
+    /// [`ReplicatedState::ignored`](crate::ReplicatedState::ignored).
     pub ignored: u64,
 }
 
@@ -233,24 +253,28 @@ impl Metrics {
         vec![
             gauge(
                 "weft_held_whole",
-                "1 when this peer holds all values, as far as it knows.",
+                "1 if this replica is synchronised (has every value it knows of), otherwise 0.",
                 |held| held.is_whole.into(),
             ),
-            gauge("weft_held_entries", "Values held.", |held| held.entries),
-            gauge("weft_held_bytes", "Bytes of held values, with keys and entries.", |held| {
-                held.bytes
+            gauge("weft_held_entries", "Values in this replica.", |held| held.entries),
+            gauge(
+                "weft_held_bytes",
+                "Size of this replica in bytes, including keys and per-entry overhead.",
+                |held| held.bytes,
+            ),
+            gauge("weft_held_limit_bytes", "Maximum size of this replica in bytes.", |held| {
+                held.limit
             }),
-            gauge("weft_held_limit_bytes", "Most bytes they may take.", |held| held.limit),
             family(
                 MetricKind::Counter,
                 "weft_held_conflicts_total",
-                "Writes of others that one of this peer won against, where neither had seen the other.",
+                "Concurrent writes by other peers that lost to a write by this peer.",
                 |held| held.conflicts,
             ),
             family(
                 MetricKind::Counter,
                 "weft_held_ignored_total",
-                "Writes that came after a newer one of their key, and changed nothing.",
+                "Writes ignored because a newer write of the same key had been applied.",
                 |held| held.ignored,
             ),
         ]
@@ -267,12 +291,12 @@ impl Metrics {
         let mut families = vec![
             histogram(
                 "weft_publish_wait_seconds",
-                "How long publishers waited that found the queue full.",
+                "Time that publishers spent waiting because the publish queue was full.",
                 vec![(Vec::new(), self.publish_wait_times)],
             ),
             histogram(
                 "weft_repair_seconds",
-                "How long it took until records were here that had to be asked for.",
+                "Time taken to recover missing records by repair.",
                 vec![(Vec::new(), self.repair_times)],
             ),
         ];
@@ -281,7 +305,7 @@ impl Metrics {
         };
         let loads: Vec<_> = self.caches.iter().map(of_cache).collect();
         if !loads.is_empty() {
-            families.push(histogram("weft_cache_load_seconds", "How long loads took.", loads));
+            families.push(histogram("weft_cache_load_seconds", "Duration of cache loads.", loads));
         }
         families
     }

@@ -1,6 +1,6 @@
-//! What the loop tells the rest of the process: members, status, metrics.
+//! Read-only snapshots of a peer's state: members, status and metrics.
 //!
-//! Plain data, made by `run` and read through `mesh`. Nothing here acts.
+//! These types are plain data. The event loop in `run` builds them and `mesh` exposes them.
 
 mod horizon;
 mod metrics;

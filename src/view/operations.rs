@@ -1,34 +1,34 @@
-//! What became of callers who waited for other regions, and whether that is healthy.
+//! Statistics and health thresholds for cross-region operations.
 
 use std::time::Duration;
 
-/// Callers of one peer who waited for other regions, since it began.
+/// Outcomes of this peer's waits for writes to reach other regions, counted since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OperationStats {
-    /// They wait now.
+    /// The number of waits in progress.
     pub pending: u64,
-    /// Enough regions came as far as they wanted.
+    /// Waits that succeeded: enough regions reached the requested stage.
     pub met: u64,
-    /// Not in time.
+    /// Waits that timed out.
     pub timed_out: u64,
-    /// They were refused, or could not publish.
+    /// Waits that were rejected, or whose write could not be published.
     pub failed: u64,
-    /// They stopped waiting.
+    /// Waits that the caller cancelled.
     pub abandoned: u64,
-    /// How long those waited that were met, all together.
+    /// The total duration of all successful waits.
     pub waited: Duration,
 }
 
-/// Beyond what [`OperationStats`] are not healthy.
+/// Thresholds that [`OperationStats::problems`] checks.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct HealthRules {
-    /// The least [success rate](OperationStats::success_rate): 0.95.
+    /// The minimum [success rate](OperationStats::success_rate). Defaults to 0.95.
     pub success_rate: f64,
-    /// The most that wait at a time: 1,000.
+    /// The maximum number of waits in progress. Defaults to 1,000.
     pub pending: u64,
-    /// The longest [mean latency](OperationStats::mean_latency): 5 s.
+    /// The maximum [mean latency](OperationStats::mean_latency). Defaults to 5 seconds.
     pub latency: Duration,
 }
 
@@ -39,7 +39,7 @@ impl Default for HealthRules {
 }
 
 impl OperationStats {
-    /// `met / (met + timed_out + failed)`, and 1 before there are any.
+    /// Returns `met / (met + timed_out + failed)`, or 1.0 if that sum is zero.
     #[must_use]
     pub fn success_rate(&self) -> f64 {
         match self.met + self.timed_out + self.failed {
@@ -48,13 +48,15 @@ impl OperationStats {
         }
     }
 
-    /// `waited / met`.
+    /// Returns the mean duration of a successful wait, `waited / met`, or zero if there were none.
     #[must_use]
     pub fn mean_latency(&self) -> Duration {
         self.waited.div_f64(self.met.max(1) as f64)
     }
 
-    /// What has happened since an earlier look: health is about the last minutes.
+    /// Returns the change since an `earlier` sample, for judging health over a recent interval.
+    ///
+    /// `pending` is a gauge and keeps its current value.
     #[must_use]
     pub const fn since(&self, earlier: &Self) -> Self {
         Self {
@@ -67,14 +69,14 @@ impl OperationStats {
         }
     }
 
-    /// A sentence for each rule that is broken; none if all is well.
+    /// Returns one message for each threshold in `rules` that is violated, or none if healthy.
     #[must_use]
     pub fn problems(&self, rules: &HealthRules) -> Vec<String> {
         let (rate, pending, latency) = (self.success_rate(), self.pending, self.mean_latency());
         let problems = [
-            (rate < rules.success_rate).then(|| format!("only {:.1} % are met", rate * 100.0)),
-            (pending > rules.pending).then(|| format!("{pending} wait")),
-            (latency > rules.latency).then(|| format!("they take {latency:.1?}")),
+            (rate < rules.success_rate).then(|| format!("success rate is {:.1}%", rate * 100.0)),
+            (pending > rules.pending).then(|| format!("{pending} operations are pending")),
+            (latency > rules.latency).then(|| format!("mean latency is {latency:.1?}")),
         ];
         problems.into_iter().flatten().collect()
     }
@@ -106,7 +108,10 @@ mod tests {
         assert!(well.problems(&rules).is_empty());
         let ill =
             OperationStats { pending: 1_001, met: 96, failed: 5, waited: seconds(528), ..well };
-        assert_eq!(ill.problems(&rules), ["only 92.3 % are met", "1001 wait", "they take 5.5s"]);
+        assert_eq!(
+            ill.problems(&rules),
+            ["success rate is 92.3%", "1001 operations are pending", "mean latency is 5.5s"]
+        );
         let lately = ill.since(&well);
         assert_eq!((lately.success_rate(), lately.mean_latency()), (0.25, seconds(53)));
     }

@@ -1,4 +1,4 @@
-//! What a mesh tells about itself: members and status. Plain data, swapped in by the loop.
+//! Member and status snapshots, which the event loop publishes by atomic swap.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,206 +20,223 @@ pub(crate) struct View {
     pub(crate) horizon: HorizonStatus,
 }
 
-/// How a member stands, as this peer sees it.
+/// The state of a member, according to this peer's SWIM failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "lowercase"))]
 #[non_exhaustive]
 pub enum MemberState {
-    /// It answers.
+    /// The member responds to probes.
     Alive,
-    /// It did not answer lately, and has some seconds to do so.
+    /// The member missed recent probes and has a few seconds to respond before it is declared down.
     Suspect,
-    /// It was declared down. It is asked again for ever.
+    /// The member was declared down. This peer keeps trying to reach it indefinitely.
     Down,
-    /// It left on purpose.
+    /// The member left gracefully.
     Left,
 }
 
 impl MemberState {
-    /// Whether records are sent to it.
+    /// Returns `true` if the member is alive or suspect. Records are sent only to live members.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
 }
 
-/// One peer of the mesh.
+/// A peer in the mesh, as returned by [`Mesh::members`](crate::Mesh::members).
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Member {
-    /// Its stable name.
+    /// The member's name.
     pub name: String,
-    /// Where it is reached.
+    /// The member's advertised address.
     pub addr: SocketAddr,
-    /// Its region; empty when none was named.
+    /// The member's region, or an empty string if it has none.
     pub region: String,
-    /// Its zone; empty when none was named.
+    /// The member's zone, or an empty string if it has none.
     pub zone: String,
-    /// Its process lifetime; a restart takes a higher one.
+    /// The member's generation, which identifies one run of its process and increases on restart.
+    #[doc(alias = "generation")]
     pub boot: u64,
-    /// How it stands.
+    /// The member's state, as seen by this peer.
     pub state: MemberState,
-    /// Whether it is this peer itself.
+    /// Whether this member is the local peer.
     pub is_self: bool,
-    /// The smoothed round trip in microseconds; zero before the first measurement.
+    /// The smoothed round-trip time in microseconds, or zero before the first measurement.
     pub round_trip_us: u64,
-    /// Slow facts it told about itself, such as its version. May lag, may be missing.
+    /// Metadata that the member [published](crate::MeshBuilder::fact) about itself, such as its
+    /// version. It spreads by gossip, so it may be outdated or missing.
+    #[doc(alias = "metadata")]
     pub facts: BTreeMap<String, String>,
 }
 
-/// What became of a stream's origin.
+/// The state of a stream's origin, the process that publishes its records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "lowercase"))]
 #[non_exhaustive]
 pub enum StreamState {
-    /// It is live, or may be.
+    /// The origin is live, or is not known to have stopped.
     #[default]
     Open,
-    /// It was declared down.
+    /// The origin was declared down.
     Down,
-    /// It left on purpose.
+    /// The origin left gracefully.
     Left,
-    /// A newer lifetime of it is known.
+    /// The origin was replaced by a newer generation of the same peer.
     Restarted,
 }
 
-/// What one origin's stream looks like from this peer.
+/// This peer's progress in applying one stream.
+///
+/// A stream is the sequence of records published by one generation of one peer, called its origin.
+/// Sequence numbers start at 1.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct StreamStatus {
-    /// The origin's name, or its number in hex where the name is not known.
+    /// The origin's name, or its peer ID in hexadecimal if the name is unknown.
     pub peer: String,
-    /// The origin's process lifetime.
+    /// The origin's generation.
     pub boot: u64,
-    /// Everything up to here is applied: this peer's entry of its version vector.
+    /// The sequence number up to which every record has been applied. This is the stream's entry in
+    /// this peer's version vector.
     pub applied: u64,
-    /// The greatest number known to exist.
+    /// The highest sequence number known to exist.
     pub head: u64,
-    /// Numbers up to `head` that are not applied.
+    /// The number of records up to `head` that have not been applied.
     pub missing: u64,
-    /// The least number the log of this peer can supply.
+    /// The lowest sequence number that this peer's repair log can supply.
     pub floor: u64,
-    /// Bytes in the log.
+    /// The bytes that this stream occupies in the repair log.
     pub log_bytes: u64,
-    /// Whether the origin is a live member in this lifetime.
+    /// Whether this generation of the origin is a live member.
     pub alive: bool,
-    /// What became of the origin.
+    /// The state of the origin.
     pub state: StreamState,
-    /// Whether all of it is applied and nothing more is expected.
+    /// Whether every record has been applied and no more are expected.
     pub ended: bool,
 }
 
-/// A multicast group that was joined, and who hears this peer there.
+/// The multicast group that this peer has joined, and how many members it reaches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct MulticastStatus {
-    /// The group and its port.
+    /// The group's address and port.
     pub group: SocketAddr,
-    /// Live members that have confirmed that they hear this peer there. The others are reached by unicast.
+    /// The number of live members that have confirmed receiving this peer's multicast packets. The
+    /// others are reached by unicast.
     pub heard_by: usize,
-    /// Live members, this peer not included.
+    /// The number of live members, excluding this peer.
     pub of: usize,
 }
 
-/// How often caches were flushed, in full or in part.
+/// The number of full or partial cache flushes, by cause.
+///
+/// When a peer cannot obtain some invalidations, it flushes every entry that they could have
+/// affected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Flushes {
-    /// This peer joined, and took over streams at their heads.
+    /// Flushes because this peer joined and skipped the records published before then.
     pub joined: u64,
-    /// Records could not be had any more; the shards that they touched were dropped.
+    /// Flushes of only the affected shards (256ths of a namespace), after unrecoverable records.
     pub gone_shards: u64,
-    /// The same, where only their namespaces were known.
+    /// Flushes of entire namespaces, because the affected shards were unknown.
     pub gone_namespaces: u64,
-    /// The same, where nothing was known of them: everything was dropped.
+    /// Flushes of all caches, because the affected namespaces were unknown.
     pub gone: u64,
-    /// This peer, or one that it met again, had been away for half a day.
+    /// Flushes because this peer, or a peer that it reconnected to, was out of contact for 12 hours.
     pub away: u64,
 }
 
-/// What the operating system gave, and what it dropped.
+/// Buffer sizes and drop counts of the mesh's UDP socket.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct SocketStatus {
-    /// Bytes of receive buffer asked for.
+    /// The requested receive buffer size in bytes.
     pub recv_buffer_asked: u64,
-    /// Bytes of receive buffer granted.
+    /// The receive buffer size that the operating system granted, in bytes.
     pub recv_buffer_granted: u64,
-    /// Bytes of send buffer asked for.
+    /// The requested send buffer size in bytes.
     pub send_buffer_asked: u64,
-    /// Bytes of send buffer granted.
+    /// The send buffer size that the operating system granted, in bytes.
     pub send_buffer_granted: u64,
-    /// Datagrams the kernel dropped because the buffer was full. What was in them is repaired.
+    /// Datagrams dropped by the kernel at a full receive buffer. Repair recovers their records.
     pub kernel_drops: u64,
-    /// Bytes of UDP payload every path to a member is known to carry.
+    /// The largest UDP payload, in bytes, that the paths to all members are known to carry.
     pub packet_bytes: u64,
 }
 
-/// One screen about this peer.
+/// A snapshot of this peer's state, returned by [`Mesh::status`](crate::Mesh::status).
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Status {
-    /// This peer's name, with `~` and a number where a younger live process has it.
+    /// This peer's current name. If a more recently started live process has the same configured
+    /// name, this one has `~` and a number appended.
     pub name: String,
-    /// The mesh's name.
+    /// The name of the mesh.
     pub cluster: String,
-    /// Where others reach this peer.
+    /// The address that this peer advertises to other peers.
     pub addr: SocketAddr,
-    /// This process lifetime.
+    /// This peer's generation, which identifies this run of the process and increases on restart.
+    #[doc(alias = "generation")]
     pub boot: u64,
-    /// This peer's region; empty when none was named.
+    /// This peer's region, or an empty string if it has none.
     pub region: String,
-    /// This peer's zone; empty when none was named.
+    /// This peer's zone, or an empty string if it has none.
     pub zone: String,
-    /// Whether packets leave the host without encryption.
+    /// Whether this peer is bound to a non-loopback address without encryption.
     pub insecure: bool,
-    /// The cipher that closes this peer's packets; `None` in a mesh without a key.
+    /// The cipher that encrypts outgoing packets, or `None` if the mesh has no key.
     #[cfg_attr(feature = "serde", serde(serialize_with = "as_text::cipher"))]
     pub encryption: Option<Suite>,
-    /// The ids of the keys it accepts; the first one closes its packets.
+    /// The IDs of the keys in this peer's keyring. The first key encrypts outgoing packets.
     #[cfg_attr(feature = "serde", serde(serialize_with = "as_text::ids"))]
     pub keys: Vec<KeyId>,
-    /// The multicast group, if one was joined.
+    /// The multicast group, if this peer has joined one.
     pub multicast: Option<MulticastStatus>,
-    /// Whether this peer takes part: false once the mesh was left, and after its loop has failed,
-    /// which is a warning too. Everything else here is then as it was at the end.
+    /// Whether this peer participates in the mesh.
+    ///
+    /// Becomes `false` when the peer has left or its event loop has failed; a failure also adds a
+    /// warning. The other fields then describe the peer's final state.
     pub running: bool,
-    /// Whether the heads of the mesh have been taken over.
+    /// Whether this peer has joined, that is, has adopted the current head of every stream.
     pub joined: bool,
-    /// Why this peer has met nobody, though others are there: they don't reach it, or its seeds have
-    /// another key or cluster.
+    /// The reason this peer is isolated although other peers evidently exist, if it is. Either they
+    /// cannot reach its advertised address, or its seeds use another key, cluster name or protocol
+    /// version.
     pub shut_out: Option<String>,
-    /// Whether this peer takes itself for the first one of its mesh: it is alone, was started ten seconds
-    /// ago or more, and nothing tells of others.
+    /// Whether this peer assumes that it is the first member of its mesh: it is alone, has run for
+    /// at least ten seconds and has seen no evidence of other peers.
     pub is_first: bool,
-    /// Milliseconds since the start.
+    /// The time since this peer started, in milliseconds.
     pub uptime_ms: u64,
-    /// The number of the newest own record.
+    /// The sequence number of the latest record that this peer published.
     pub head: u64,
-    /// Live members, this peer included.
+    /// The number of live members, including this peer.
     pub members_alive: usize,
-    /// Records waiting to be sent.
+    /// The number of records waiting in the publish queue.
     pub queue_len: usize,
-    /// How many may wait before publishers do.
+    /// The capacity of the publish queue in records. Publishers wait while it is full.
     pub queue_capacity: usize,
-    /// Every stream known, live origins first; an empty one for a live peer that has issued nothing.
+    /// Up to 1,024 known streams, those of live origins first. A live peer that has published
+    /// nothing is listed with an empty stream.
     pub streams: Vec<StreamStatus>,
-    /// How fresh the caches provably are.
+    /// The horizon, which bounds how stale this peer's caches are.
     pub horizon: HorizonStatus,
-    /// How often caches were flushed, by reason.
+    /// The number of cache flushes, by cause.
     pub flushes: Flushes,
-    /// The socket.
+    /// The state of the UDP socket.
     pub socket: SocketStatus,
-    /// Live members none of whose records can get here, as the path carries no packet that holds one.
-    /// Others may pass them on.
+    /// Live members whose records cannot reach this peer directly, because the path drops packets
+    /// large enough to carry a record. Other peers may still forward those records.
     pub unheard: Vec<String>,
-    /// What an operator should look at.
+    /// Human-readable descriptions of conditions that need an operator's attention.
     pub warnings: Vec<String>,
 }
 
