@@ -1,4 +1,4 @@
-//! What is counted, as callers see it.
+//! Cache statistics and the metrics derived from them.
 
 use std::time::Duration;
 
@@ -7,61 +7,74 @@ use weft_proto::time::Times;
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::Relaxed;
 
-/// What a cache holds, and what it has done since it was made.
+/// A snapshot of a cache's size and activity.
+///
+/// Counters are cumulative since the cache was created. They are summed shard by shard, so a
+/// snapshot taken during concurrent writes is approximate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct CacheStats {
-    /// Entries held now.
+    /// Current number of entries, including expired or invalidated entries that the background
+    /// sweep has not removed yet.
     pub entries: u64,
-    /// The most entries it will hold.
+    /// Maximum number of entries.
     pub capacity: u64,
     /// Lookups that found a value.
     pub hits: u64,
-    /// Lookups that found none.
+    /// Lookups that found no value.
     pub misses: u64,
-    /// Values stored by a write.
+    /// Values stored by writes.
     pub writes: u64,
-    /// Writes whose value was not stored, because another or an invalidation came after they began.
+    /// Writes whose value was not stored because another write or an invalidation arrived after
+    /// they began.
     pub writes_overtaken: u64,
-    /// Values stored by a fill: a load, or a reservation.
+    /// Values stored by fills, that is, by loads or reservations.
     pub fills: u64,
-    /// Fills not stored, because an invalidation came after they began.
+    /// Fills that were not stored because an invalidation arrived after they began.
     pub fills_refused: u64,
-    /// Entries removed by invalidations, local ones and those of other peers.
+    /// Entries removed by key invalidations, whether local or from other peers.
+    ///
+    /// Entries removed by bulk invalidations are counted in [`expired`](Self::expired).
     pub invalidated: u64,
-    /// Entries removed to make room.
+    /// Entries evicted to stay within the capacity or the weight limit.
     pub evictions: u64,
-    /// Entries removed because their time was up, or because everything like them was invalidated.
+    /// Entries removed by the background sweep because they expired or were covered by a bulk
+    /// invalidation (of a tag, a prefix, a pattern or the whole namespace).
     pub expired: u64,
-    /// Changes of other peers that came with the new value: see `CacheBuilder::push` in `weft`.
+    /// Invalidations from other peers that carried the new value. See `CacheBuilder::push` in
+    /// `weft`.
     pub pushed: u64,
-    /// Of these, how many values took the place of an older one here.
+    /// Pushed values that replaced an older cached value. A subset of [`pushed`](Self::pushed).
     pub replaced: u64,
-    /// Loads that have ended, those among them that failed, and values that were shown though they were stale.
+    /// Loads that have finished, including failed loads.
     pub loads: u64,
-    /// See `loads`.
+    /// Loads that failed. A subset of [`loads`](Self::loads).
     pub loads_failed: u64,
-    /// Those that another peer did: see `LoadingBuilder::once_per_cluster` in `weft`.
+    /// Loads whose value was supplied by another peer. See `LoadingBuilder::once_per_cluster` in
+    /// `weft`.
     pub loads_by_others: u64,
-    /// How long they took.
+    /// Histogram of load durations. Not serialized.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub load_times: Times,
-    /// See `loads`.
+    /// Stale values served in place of fresh ones.
     pub stale: u64,
-    /// How often everything was invalidated because more tags or prefixes were than are told apart:
-    /// some tens of thousands of prefixes, or a million tags, within a fifth of a second.
+    /// Times the whole cache was invalidated because there were too many pending tag or prefix
+    /// invalidations to track.
+    ///
+    /// This takes tens of thousands of prefixes, or about a million tags, before the background
+    /// sweep completes.
     pub overflows: u64,
-    /// Patterns that were invalidated as if only the part before their first wildcard stood there, because
-    /// 64 others waited for a sweep, which takes a fifth of a second for a million entries.
+    /// Pattern invalidations that were widened to their literal prefix (the part before the first
+    /// wildcard) because 64 other patterns were waiting for the background sweep.
     pub patterns_widened: u64,
-    /// Grants and keep-alives of leases that had no effect here, because 65,536 others were alive. What was to
-    /// hang on them is not stored.
+    /// Lease grants and keep-alives that this cache rejected because it already had 65,536 active
+    /// leases. Entries attached to a rejected lease are not stored.
     pub leases_refused: u64,
-    /// What the entries weigh, if the namespace weighs them.
+    /// Total weight of the entries, or 0 if the cache has no weigher.
     pub weight: u64,
-    /// Values that were removed and whose `Drop` has not run yet, where that is the application's
-    /// code. When too many do, the cache stores nothing new.
+    /// Removed values whose `Drop` has not run yet, for value types whose `Drop` runs application
+    /// code. While this backlog is too large, the cache stores no new values.
     pub leaving: u64,
 }
 
@@ -102,14 +115,17 @@ impl LoadCounts {
 }
 
 impl CacheStats {
-    /// `hits / (hits + misses)`, and 0 before there are any.
+    /// Returns `hits / (hits + misses)`, or 0 before the first lookup.
     #[must_use]
     pub fn hit_rate(&self) -> f64 {
         self.hits as f64 / self.hits.saturating_add(self.misses).max(1) as f64
     }
 
-    /// All that is counted, as metrics: name, number and what it says. A field that is not here does not compile.
-    /// Names that end in `_total` are counters, the others gauges.
+    /// Returns the statistics as `(metric name, value, description)` tuples.
+    ///
+    /// Names that end in `_total` are counters, and the others are gauges. Every field is included
+    /// except the [`load_times`](Self::load_times) histogram.
+    #[doc(alias = "metrics")]
     #[must_use]
     pub const fn figures(&self) -> [(&'static str, u64, &'static str); 22] {
         let &Self {
@@ -138,52 +154,68 @@ impl CacheStats {
             leases_refused,
         } = self;
         [
-            ("weft_cache_hits_total", hits, "Reads that found a value."),
-            ("weft_cache_misses_total", misses, "Reads that found none."),
+            ("weft_cache_hits_total", hits, "Lookups that found a value."),
+            ("weft_cache_misses_total", misses, "Lookups that found no value."),
             ("weft_cache_writes_total", writes, "Values stored by writes."),
             (
                 "weft_cache_writes_overtaken_total",
                 writes_overtaken,
-                "Writes overtaken by another or by an invalidation, and not stored.",
+                "Writes not stored because of a concurrent write or invalidation.",
             ),
-            ("weft_cache_fills_total", fills, "Values stored by loads."),
+            ("weft_cache_fills_total", fills, "Values stored by loads and reservations."),
             (
                 "weft_cache_fills_refused_total",
                 fills_refused,
-                "Loads overtaken by an invalidation and not stored.",
+                "Loaded values not stored because of a concurrent invalidation.",
             ),
-            ("weft_cache_invalidated_total", invalidated, "Values removed by invalidations."),
-            ("weft_cache_evictions_total", evictions, "Values evicted for room."),
-            ("weft_cache_expired_total", expired, "Values removed because their time was up."),
-            ("weft_cache_pushed_total", pushed, "Changes that came with the new value."),
+            ("weft_cache_invalidated_total", invalidated, "Entries removed by key invalidations."),
+            (
+                "weft_cache_evictions_total",
+                evictions,
+                "Entries evicted to stay within the capacity or weight limit.",
+            ),
+            (
+                "weft_cache_expired_total",
+                expired,
+                "Entries removed after expiry or a bulk invalidation.",
+            ),
+            (
+                "weft_cache_pushed_total",
+                pushed,
+                "Invalidations received that carried the new value.",
+            ),
             (
                 "weft_cache_replaced_total",
                 replaced,
-                "Older values replaced by what came with a change.",
+                "Cached values replaced by a newer pushed value.",
             ),
-            ("weft_cache_loads_total", loads, "Loads that have ended."),
+            ("weft_cache_loads_total", loads, "Loads that finished, including failed loads."),
             ("weft_cache_loads_failed_total", loads_failed, "Loads that failed."),
-            ("weft_cache_loads_by_others_total", loads_by_others, "Loads that another peer did."),
-            ("weft_cache_stale_total", stale, "Stale values that stood in for new ones."),
+            (
+                "weft_cache_loads_by_others_total",
+                loads_by_others,
+                "Loads whose value was supplied by another peer.",
+            ),
+            ("weft_cache_stale_total", stale, "Stale values served in place of fresh ones."),
             (
                 "weft_cache_overflows_total",
                 overflows,
-                "Times everything was invalidated: more tags or prefixes than are told apart.",
+                "Full invalidations caused by too many pending tag or prefix invalidations.",
             ),
             (
                 "weft_cache_patterns_widened_total",
                 patterns_widened,
-                "Patterns that took along all that begins as they do: too many came at once.",
+                "Pattern invalidations widened to their prefix because too many were pending.",
             ),
             (
                 "weft_cache_leases_refused_total",
                 leases_refused,
-                "Grants and keep-alives of leases for which there was no room.",
+                "Lease grants and keep-alives rejected at the limit of active leases.",
             ),
-            ("weft_cache_entries", entries, "Values held."),
-            ("weft_cache_limit_entries", capacity, "Most values that it holds."),
-            ("weft_cache_values_leaving", leaving, "Values removed, whose Drop has not run yet."),
-            ("weft_cache_weight", weight, "What the values weigh, where the cache weighs them."),
+            ("weft_cache_entries", entries, "Current number of entries."),
+            ("weft_cache_limit_entries", capacity, "Maximum number of entries."),
+            ("weft_cache_values_leaving", leaving, "Removed values whose Drop has not run yet."),
+            ("weft_cache_weight", weight, "Total weight of the entries, or 0 without a weigher."),
         ]
     }
 }
