@@ -1,4 +1,4 @@
-//! The `weft` binary. Everything it does is in the library beside it, in `cli`.
+//! Entry point of the `weft` binary. The implementation is in `weft_agent::cli`.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,8 @@
-//! `weft agent`: one peer as a process, with its admin interface.
+//! `weft agent`: runs one peer and its admin API.
 //!
-//! Start: settings, log, admin port, mesh; whatever fails is one line and an exit code. End: a
-//! signal begins a graceful leave, bounded in time; a second one ends the process at once.
+//! Startup loads the configuration, starts logging, binds the admin port and starts the mesh. Any
+//! failure prints one line and sets the exit code. The first signal starts a graceful leave with a
+//! deadline; a second one exits immediately.
 
 use std::convert::Infallible;
 use std::error::Error as _;
@@ -39,10 +40,11 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     // All files are read here, where a signal still ends the process at once: who knows how long a
     // file system takes.
     let (keys, link_keys, token) = read_secrets(&config)?;
-    if let Some(dir) = &config.held_dir.value {
+    if let Some(dir) = &config.replicated_dir.value {
         prepare(dir).map_err(|error| {
-            let place = &config.held_dir.origin;
-            Failure::new(CONFIG, format!("{place}: can't keep files in {}: {error}", dir.display()))
+            let place = &config.replicated_dir.origin;
+            let dir = dir.display();
+            Failure::new(CONFIG, format!("{place}: cannot write snapshots to {dir}: {error}"))
         })?;
     }
     let _log = logs::start(&config.log.value, config.log_format.value)
@@ -50,7 +52,7 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(AGENT, format!("cannot start: {error}")))?;
+        .map_err(|error| Failure::new(AGENT, format!("cannot start the runtime: {error}")))?;
     let ended = runtime.block_on(live(config, keys, link_keys, token));
     // A blocked name lookup must not hold up the end.
     runtime.shutdown_background();
@@ -90,15 +92,15 @@ async fn live(
     let (listeners, mesh) = tokio::select! {
         opened = open(&config, keys) => opened?,
         signal = signals.wait_for_end() => {
-            info!(signal, "ended before the peer had started");
+            info!(signal, "stopped by a signal during startup");
             return Ok(ExitCode::SUCCESS);
         }
     };
     announce(&config, &mesh, listeners.as_ref());
 
-    let limit = (config.held_limit.value as usize) << 20;
-    let dir = config.held_dir.value.as_deref();
-    let held = Namespaces::open(&mesh, &config.held.value, limit, dir);
+    let limit = (config.replicated_limit.value as usize) << 20;
+    let dir = config.replicated_dir.value.as_deref();
+    let held = Namespaces::open(&mesh, &config.replicated.value, limit, dir);
     let admin = Admin::new(mesh.clone(), held.clone(), token);
     let server = async {
         match listeners {
@@ -116,7 +118,7 @@ async fn live(
         () = server => unreachable!("the server runs until it is dropped"),
         error = connect(&config, &admin, &link_keys) => {
             let why = error.source().map_or_else(String::new, |why| format!(": {why}"));
-            Err(failed(format!("no gateway: {error}{why}; see --gateway")))
+            Err(failed(format!("cannot start the gateway: {error}{why}; see --gateway")))
         }
         never = check_scopes(&config, &mesh) => match never {},
         ended = life => ended,
@@ -135,7 +137,7 @@ async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
                 |name: &&str| *name != config.region.value.as_str() && !known.contains(*name);
             for scope in config.scopes().filter(|_| !known.is_empty()) {
                 if let Some(region) = scope.regions().into_iter().flatten().find(is_unknown) {
-                    warn!(%scope, region, "a scope names a region that no gateway here knows");
+                    warn!(%scope, region, "scope names an unknown region; check its spelling");
                 }
             }
         }
@@ -193,7 +195,7 @@ async fn until_left(
     tokio::select! {
         signal = signals.wait_for_end() => info!(signal, "leaving"),
         () = mesh.closed() => {
-            return Err(failed("the mesh's loop has ended, which it never should".to_owned()));
+            return Err(failed("the mesh event loop stopped unexpectedly".to_owned()));
         }
         never = tell_when_ready(mesh, held) => match never {},
     }
@@ -205,7 +207,7 @@ async fn until_left(
                 info!(confirmed = report.confirmed, waited = ?report.waited, "left");
             }
             // It took too long, or was in vain.
-            _ => warn!("left, and no peer confirmed the last records: what none has got is lost"),
+            _ => warn!("left, but no peer confirmed the last records; undelivered ones are lost"),
         },
         never = signals.end_at_once() => match never {},
     }
@@ -296,14 +298,14 @@ fn announce(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
         warn!(
             bind = %config.bind.value,
             "insecure: packets are neither encrypted nor authenticated; \
-             anyone on this network can read, forge and join"
+             anyone on this network can read or forge them and join the mesh"
         );
     }
     if let HttpListen::At(addr) = config.http.value
         && config.http_insecure.value
         && !addr.ip().is_loopback()
     {
-        warn!(%addr, "http-insecure: anyone who reaches the admin interface can see this peer's state");
+        warn!(%addr, "http-insecure: any client of the admin API can read this peer's state");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The flags of `weft agent`, which `weft config print` takes too.
+//! Flags shared by `weft agent` and `weft config print`.
 
 use std::path::{Path, PathBuf};
 
@@ -12,18 +12,20 @@ const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
 
 /// Run a peer until SIGTERM or SIGINT.
 ///
-/// The peer joins the mesh through its seeds (or by multicast), keeps trying them for ever, and
-/// leaves gracefully on SIGTERM or SIGINT, within two seconds; a second signal ends it at once.
+/// The peer joins the mesh through its seeds or by multicast, and retries the seeds indefinitely.
+/// On SIGTERM or SIGINT it leaves gracefully, waiting up to two seconds for another peer to confirm
+/// its last records. A second signal exits immediately.
 ///
-/// Every option can also be set by an environment variable (WEFT_ and its name, as in WEFT_SEED
-/// or WEFT_LOG_FORMAT; lists are separated by commas) and by a key of the same name in the
-/// configuration file. Flags win over the environment, the environment over the file.
+/// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT; lists are
+/// comma-separated) and a key in the configuration file. Flags override the environment, which
+/// overrides the file.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
   weft agent --name a
   weft agent --name b --bind 127.0.0.1:7947 --seed 127.0.0.1:7946 --http 127.0.0.1:7981
-  weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946 --region eu --zone a
+  weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946
+  weft agent --replicated carts --replicated-dir /var/lib/weft
   weft agent --config /etc/weft/weft.toml
 
 {EXIT_CODES_HELP}"
@@ -36,25 +38,26 @@ pub(super) struct AgentArgs {
 /// Everything that can be set, as text: what it means is checked together with the other sources.
 #[derive(Debug, Default, Args)]
 pub(super) struct SettingArgs {
-    /// Configuration file, TOML [env: WEFT_CONFIG] [default: none]
+    /// TOML configuration file [env: WEFT_CONFIG] [default: none]
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Mesh to join; peers of other clusters are ignored [default: weft]
+    /// Cluster name; peers of other clusters are ignored [default: weft]
     #[arg(long, value_name = "NAME", help_heading = "Identity")]
     cluster: Option<String>,
-    /// This peer's name, unique in the cluster and the same after a restart
-    /// [default: the host's name, with the port unless it is 7946]
+    /// Unique peer name, stable across restarts [default: the hostname]
+    ///
+    /// The default is HOSTNAME-PORT if the bind port is not 7946.
     #[arg(long, value_name = "NAME", help_heading = "Identity")]
     name: Option<String>,
     /// Region of this peer [default: none]
     #[arg(long, value_name = "LABEL", help_heading = "Identity")]
     region: Option<String>,
-    /// Zone in the region [default: none]
+    /// Availability zone of this peer [default: none]
     #[arg(long, value_name = "LABEL", help_heading = "Identity")]
     zone: Option<String>,
 
-    /// Make each region a mesh of its own: gateways carry what crosses
+    /// Run one mesh per region, connected by gateways
     #[arg(
         long,
         value_name = "BOOL",
@@ -65,50 +68,63 @@ pub(super) struct SettingArgs {
         help_heading = "Regions"
     )]
     separate_regions: Option<bool>,
-    /// Address where gateways of other regions connect, TCP [default: none]
+    /// TCP address to accept other regions' gateways on [default: none]
     #[arg(long, value_name = "IP:PORT", help_heading = "Regions")]
     gateway: Option<String>,
-    /// Region to link with, and HOST:PORT to dial; repeatable
+    /// Region to link to, with an optional HOST:PORT to dial; repeatable
     #[arg(long, value_name = "REGION[=ADDR]", help_heading = "Regions")]
     link: Vec<String>,
-    /// Namespace that crosses, the same at all gateways; repeatable
+    /// Namespace to forward between regions; repeatable
+    ///
+    /// Use the same list on all gateways.
     #[arg(long, value_name = "NAMESPACE", help_heading = "Regions")]
     carry: Vec<String>,
-    /// Where keys go, as 'users vip/* = us ap'; repeatable
+    /// Rule that limits the regions a write goes to; repeatable
+    ///
+    /// The format is 'NAMESPACE PATTERN = REGION...', where the pattern is optional. For example,
+    /// 'users vip/* = us ap'.
     #[arg(long, value_name = "RULE", help_heading = "Regions")]
     scope: Vec<String>,
-    /// How much later databases here may have a change of another region [default: 0s]
+    /// Maximum replication lag of this region's databases [default: 0s]
+    ///
+    /// The gateway repeats invalidations from other regions after this delay, to remove values that
+    /// were loaded from a lagging database replica.
     #[arg(long, value_name = "DURATION", help_heading = "Regions")]
     source_lag: Option<String>,
-    /// File with the key of all links; REGION KEY is for one of them [default: the mesh's key]
+    /// File with encryption keys for links [default: the mesh key]
+    ///
+    /// A line 'REGION KEY' applies to one link, and a line 'KEY' to all others.
     #[arg(long, value_name = "FILE", help_heading = "Regions")]
     link_key_file: Option<String>,
 
-    /// Address to listen on, UDP [default: 127.0.0.1:7946]
+    /// UDP address to listen on [default: 127.0.0.1:7946]
     #[arg(long, value_name = "IP:PORT", help_heading = "Network")]
     bind: Option<String>,
-    /// Address that others send to [default: worked out]
+    /// Address that other peers send to [default: detected]
+    ///
+    /// Set it behind NAT or port mapping. It turns off automatic address correction.
     #[arg(long, value_name = "IP:PORT", help_heading = "Network")]
     advertise: Option<String>,
-    /// Peer to join through: HOST:PORT, IP:PORT or file:PATH; repeatable
+    /// Peer to join: HOST:PORT, IP:PORT or file:PATH; repeatable
     ///
-    /// Names are resolved again and again, so a seed may appear later. A file holds one seed a
-    /// line and is read again too.
+    /// Hostnames are resolved periodically, so a seed may start later. A seed file has one seed per
+    /// line and is also reread periodically.
     #[arg(long, value_name = "SEED", help_heading = "Network")]
     seed: Vec<String>,
-    /// Multicast group to find and reach peers with, or off [default: off]
+    /// Multicast group for discovery and delivery [default: off]
     #[arg(long, value_name = "GROUP:PORT", help_heading = "Network")]
     multicast: Option<String>,
-    /// Interface to multicast on, by name or address; repeatable [default: all]
+    /// Multicast interface, by name or address; repeatable [default: all]
     #[arg(long, value_name = "NAME", help_heading = "Network")]
     multicast_interface: Vec<String>,
-    /// File with the mesh's keys, one a line; the first one closes packets [default: none]
+    /// File with the encryption keys, one per line [default: none]
     ///
-    /// Only this peer's user, and a group, may read it. A single key can also come in WEFT_KEY, but
-    /// never as a flag, which everybody on the host could read. `weft keys new` makes one.
+    /// The first key encrypts outgoing packets, and all keys decrypt. The file must not be
+    /// group-writable or accessible to other users. Generate a key with `weft keys new`. WEFT_KEY
+    /// can supply a key instead; there is no flag for it, because other users can read flags.
     #[arg(long, value_name = "FILE", help_heading = "Network")]
     key_file: Option<String>,
-    /// Allow an address beyond loopback although packets are not encrypted
+    /// Allow a non-loopback bind address without encryption
     #[arg(
         long,
         value_name = "BOOL",
@@ -120,36 +136,45 @@ pub(super) struct SettingArgs {
     )]
     insecure: Option<bool>,
 
-    /// What a dead peer does to how fresh the caches provably are: available leaves it out after a
-    /// few seconds, strict waits for it [default: available]
+    /// Horizon policy: available or strict [default: available]
+    ///
+    /// The horizon is the time up to which this peer has applied all invalidations. When a peer is
+    /// down, 'available' excludes it after a few seconds. 'strict' stops the horizon until the peer
+    /// returns or `weft forget` removes it.
     #[arg(long, value_name = "POLICY", help_heading = "Network")]
     horizon: Option<String>,
 
-    /// Namespace whose values this peer holds, with all others that do; repeatable
+    /// Namespace to replicate on this peer; repeatable
     ///
-    /// There is no store behind it: the values live while one of its holders does, in memory. `weft get`,
-    /// `set`, `delete` and `dump` are for them.
-    #[arg(long, value_name = "NAMESPACE", help_heading = "Network")]
-    held: Vec<String>,
-    /// Directory where this peer keeps what it holds, so that it outlives all holders [default: none]
+    /// Every replica keeps all values of the namespace in memory, with no backing store. Access
+    /// them with `weft get`, `set`, `delete` and `dump`.
+    #[arg(long, alias = "held", value_name = "NAMESPACE", help_heading = "Replication")]
+    replicated: Vec<String>,
+    /// Directory for snapshots of replicated values [default: none]
     ///
-    /// It is written once a minute and at the end, and taken up at the start.
-    #[arg(long, value_name = "DIR", help_heading = "Network")]
-    held_dir: Option<String>,
-    /// Most that the values of a namespace may take here, the same on all holders [default: 256MiB]
-    #[arg(long, value_name = "SIZE", help_heading = "Network")]
-    held_limit: Option<String>,
+    /// Snapshots let values survive a restart of all replicas. They are written once a minute and
+    /// at shutdown, and restored at startup. Use one directory per agent.
+    #[arg(long, alias = "held-dir", value_name = "DIR", help_heading = "Replication")]
+    replicated_dir: Option<String>,
+    /// Size limit of each replicated namespace [default: 256MiB]
+    ///
+    /// Use the same limit on all replicas. At the limit, writes fail and nothing is evicted.
+    #[arg(long, alias = "held-limit", value_name = "SIZE", help_heading = "Replication")]
+    replicated_limit: Option<String>,
 
-    /// Address of the admin interface, TCP, or off [default: 127.0.0.1:7980]
+    /// TCP address of the admin API, or off [default: 127.0.0.1:7980]
     #[arg(long, value_name = "IP:PORT", help_heading = "Admin")]
     http: Option<String>,
-    /// File with the token that the admin interface asks for [default: none]
+    /// File with the bearer token for the admin API [default: none]
     ///
-    /// Without one, only root and this peer's user can change anything, on this host. Only this
-    /// peer's user, and a group, may read it. A token can also come in WEFT_HTTP_TOKEN.
+    /// Without a token, only root and the agent's user on this host can make changes, read values
+    /// or watch. The file must not be group-writable or accessible to other users. WEFT_HTTP_TOKEN
+    /// can supply the token instead.
     #[arg(long, value_name = "FILE", help_heading = "Admin")]
     http_token_file: Option<String>,
-    /// Allow an admin address beyond loopback without a token: all who reach it see this peer's state
+    /// Allow a non-loopback admin address without a token
+    ///
+    /// Anyone who can reach the address can then read this peer's status, members and metrics.
     #[arg(
         long,
         value_name = "BOOL",
@@ -160,10 +185,10 @@ pub(super) struct SettingArgs {
         help_heading = "Admin"
     )]
     http_insecure: Option<bool>,
-    /// What to log: error, warn, info, debug, trace, or TARGET=LEVEL,... [default: info]
+    /// Log level (error, warn, info, debug, trace) or TARGET=LEVEL,... [default: info]
     #[arg(long, value_name = "FILTER", help_heading = "Admin")]
     log: Option<String>,
-    /// How log lines look: text or json [default: text]
+    /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT", help_heading = "Admin")]
     log_format: Option<String>,
 }
@@ -202,9 +227,9 @@ impl SettingArgs {
         layer.flag_text(Setting::KeyFile, self.key_file.as_ref());
         layer.flag_switch(Setting::Insecure, self.insecure);
         layer.flag_text(Setting::Horizon, self.horizon.as_ref());
-        layer.flag_list(Setting::Held, &self.held);
-        layer.flag_text(Setting::HeldDir, self.held_dir.as_ref());
-        layer.flag_text(Setting::HeldLimit, self.held_limit.as_ref());
+        layer.flag_list(Setting::Replicated, &self.replicated);
+        layer.flag_text(Setting::ReplicatedDir, self.replicated_dir.as_ref());
+        layer.flag_text(Setting::ReplicatedLimit, self.replicated_limit.as_ref());
         layer.flag_text(Setting::Http, self.http.as_ref());
         layer.flag_text(Setting::HttpTokenFile, self.http_token_file.as_ref());
         layer.flag_switch(Setting::HttpInsecure, self.http_insecure);

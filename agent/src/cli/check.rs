@@ -1,4 +1,4 @@
-//! `weft check`: is this agent ready?
+//! `weft check`: readiness probe.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -9,7 +9,10 @@ use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{self, EXIT_CODES_HELP, Failure, NO};
 use crate::http::types::HealthDocument;
 
-/// Say whether an agent is ready; exit 1 if not.
+/// Check whether an agent is ready.
+///
+/// Lists each readiness condition, with the reason if it is not met. Exits 1 if the agent is not
+/// ready.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

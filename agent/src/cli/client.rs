@@ -1,4 +1,4 @@
-//! Talks to an agent's admin interface.
+//! Blocking HTTP client for the admin API, and the flags shared by all client commands.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const KEEPALIVES_MISSED_MAX: u32 = 3;
 /// What every client takes.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ClientArgs {
-    /// The agent's admin interface
+    /// URL of the agent's admin API
     #[arg(
         long,
         env = "WEFT_AGENT",
@@ -41,10 +41,10 @@ pub(super) struct ClientArgs {
         help_heading = "Agent"
     )]
     agent: String,
-    /// File with the token that the agent asks for; WEFT_HTTP_TOKEN can hold the token itself
+    /// File with the bearer token; or set WEFT_HTTP_TOKEN to the token itself
     #[arg(long, env = "WEFT_HTTP_TOKEN_FILE", value_name = "FILE", help_heading = "Agent")]
     token_file: Option<PathBuf>,
-    /// How to show the answer
+    /// Output format
     #[arg(
         short,
         long,
@@ -59,7 +59,7 @@ pub(super) struct ClientArgs {
 /// The usual `--timeout` of a client that asks once.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct TimeoutArgs {
-    /// How long to wait for the answer
+    /// Request timeout
     #[arg(
         long,
         env = "WEFT_TIMEOUT",
@@ -93,7 +93,7 @@ const UNAUTHORIZED: u16 = 401;
 fn base_url(text: &str) -> Result<String, String> {
     let rest = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
     if rest.is_empty() || rest.contains(['/', '?', '#', '@', ' ']) {
-        return Err("write http://HOST:PORT".to_owned());
+        return Err("expected http://HOST:PORT".to_owned());
     }
     Ok(format!("http://{rest}"))
 }
@@ -109,7 +109,7 @@ impl Answer {
     /// The document as one of our types.
     pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_value(self.document.clone())
-            .map_err(|error| Failure::new(AGENT, format!("the agent's answer is odd: {error}")))
+            .map_err(|error| Failure::new(AGENT, format!("invalid agent response: {error}")))
     }
 
     /// Prints the document as it came, or as `table` makes it.
@@ -188,7 +188,7 @@ impl Client {
         let bytes: usize = query.iter().map(|(_, value)| value.len()).sum();
         if bytes > QUERY_BYTES_MAX {
             let problem =
-                format!("too long to be asked for: {bytes} bytes, at most {QUERY_BYTES_MAX}");
+                format!("namespace and key are too long: {bytes} bytes, at most {QUERY_BYTES_MAX}");
             return Err(Failure::new(USAGE, problem));
         }
         let mut request = self.authorised(self.http.get(format!("{}{path}", self.base)));
@@ -240,7 +240,7 @@ impl Client {
             .map_err(|error| self.unreachable(&error))?;
         let document = serde_json::from_slice(&bytes).map_err(|_| {
             let message =
-                format!("{} answers with {status} and no JSON: is it an agent?", self.base);
+                format!("{} returned HTTP {status} without JSON; check --agent", self.base);
             Failure::new(AGENT, message)
         })?;
         Ok(Answer { status, document })
@@ -248,10 +248,10 @@ impl Client {
 
     fn unreachable(&self, error: &ureq::Error) -> Failure {
         let problem = match error {
-            ureq::Error::Timeout(_) => "nothing came in time (--timeout)".to_owned(),
+            ureq::Error::Timeout(_) => "request timed out (--timeout)".to_owned(),
             error => error.to_string(),
         };
-        Failure::new(UNREACHABLE, format!("no agent answers at {}: {problem}", self.base))
+        Failure::new(UNREACHABLE, format!("no response from the agent at {}: {problem}", self.base))
     }
 }
 
@@ -280,16 +280,16 @@ fn accepted(answer: Answer) -> Result<Answer, Failure> {
     let Answer { status, document } = &answer;
     if !(200..300).contains(status) {
         let reason = answer.read::<ErrorBody>().map_or_else(|_| document.to_string(), |e| e.error);
-        let hint = if *status == UNAUTHORIZED { "; give --token-file" } else { "" };
-        return Err(Failure::new(AGENT, format!("the agent refuses ({status}): {reason}{hint}")));
+        let hint = if *status == UNAUTHORIZED { "; pass --token-file" } else { "" };
+        return Err(Failure::new(AGENT, format!("the agent returned {status}: {reason}{hint}")));
     }
     match document.get("schema").and_then(Value::as_u64) {
         Some(schema) if schema == u64::from(SCHEMA) => Ok(answer),
         schema => {
             let found = schema.map_or_else(|| "none".to_owned(), |schema| schema.to_string());
             let message = format!(
-                "the agent's answer has schema {found}, this program reads {SCHEMA}: \
-                 use versions that fit"
+                "the agent's response has schema {found}, but this client supports {SCHEMA}; \
+                 use the same version of weft as the agent"
             );
             Err(Failure::new(AGENT, message))
         }
@@ -318,10 +318,10 @@ mod tests {
         assert_eq!(answer(200, "{\"schema\":1}"), Ok(()));
         let (code, message) = answer(200, "{\"schema\":2}").expect_err("refused");
         assert_eq!(code, AGENT);
-        assert!(message.contains("schema 2, this program reads 1"), "{message}");
+        assert!(message.contains("schema 2, but this client supports 1"), "{message}");
         let (_, message) = answer(503, "{\"error\":\"queue full\"}").expect_err("refused");
-        assert_eq!(message, "the agent refuses (503): queue full");
+        assert_eq!(message, "the agent returned 503: queue full");
         let (_, message) = answer(401, "{\"error\":\"no token\"}").expect_err("refused");
-        assert_eq!(message, "the agent refuses (401): no token; give --token-file");
+        assert_eq!(message, "the agent returned 401: no token; pass --token-file");
     }
 }

@@ -1,4 +1,4 @@
-//! `weft config`: what an agent would be told, and whether a file is right.
+//! `weft config`: prints the effective configuration or validates a file.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,9 +11,15 @@ use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output;
 use crate::config::print;
 
-/// Print or check an agent's configuration.
+/// Print or validate an agent's configuration.
 #[derive(Debug, Args)]
-#[command(arg_required_else_help = true, after_long_help = EXIT_CODES_HELP)]
+#[command(arg_required_else_help = true, after_long_help = format!(
+    "Examples:
+  weft config print --origin
+  weft config check /etc/weft/weft.toml
+
+{EXIT_CODES_HELP}"
+))]
 pub(super) struct ConfigArgs {
     #[command(subcommand)]
     command: ConfigCommand,
@@ -21,26 +27,30 @@ pub(super) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Print what `weft agent` would run with, as a configuration file.
+    /// Print the effective configuration as TOML.
     ///
-    /// Takes the flags of `weft agent`, and reads the same environment and file. Says on stderr
-    /// if a file with keys or a token can't be used here.
+    /// Takes the same flags, environment variables and file as `weft agent`. Secrets are never
+    /// printed. Warns on stderr if a key or token cannot be loaded.
     #[command(after_long_help = format!(
         "Examples:\n  weft config print > weft.toml\n  \
          WEFT_REGION=eu weft config print --origin --config weft.toml\n\n{EXIT_CODES_HELP}"
     ))]
     Print {
-        /// Say beside each value who set it
+        /// Show the flag, variable or file line that set each value
         #[arg(long)]
         origin: bool,
         #[command(flatten)]
         settings: Box<SettingArgs>,
     },
-    /// Check a file by itself, without flags and environment, and the files with secrets that it names;
-    /// exit 78 if one is wrong.
-    #[command(after_long_help = EXIT_CODES_HELP)]
+    /// Validate a configuration file.
+    ///
+    /// Checks the file and the key and token files it names, ignoring the environment. Seed files,
+    /// the snapshot directory and ports are not checked. Exits 78 if the configuration is invalid.
+    #[command(after_long_help = format!(
+        "Examples:\n  weft config check /etc/weft/weft.toml\n\n{EXIT_CODES_HELP}"
+    ))]
     Check {
-        /// The file, TOML
+        /// TOML configuration file
         file: PathBuf,
     },
 }
@@ -51,7 +61,7 @@ pub(super) fn run(args: &ConfigArgs) -> Result<ExitCode, Failure> {
             let config = settings.load()?;
             if let Err(error) = read_secrets(&config) {
                 // They may be another user's, or another host's.
-                eprintln!("weft: an agent would not start here: {error}");
+                eprintln!("weft: an agent would not start with this configuration: {error}");
             }
             output::write(&print(&config, *origin))
         }

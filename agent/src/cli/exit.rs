@@ -1,4 +1,4 @@
-//! Exit codes, and failures that carry one.
+//! Exit codes and the error type that carries them.
 
 use std::process::ExitCode;
 
@@ -18,12 +18,12 @@ pub(super) const INTERRUPTED: u8 = 130;
 /// The end of every long help text.
 pub(super) const EXIT_CODES_HELP: &str = "\
 Exit codes:
-  0    done, or the answer is yes
-  1    the answer is no (not ready, timeout of wait, not acknowledged in time)
-  2    the command line can't be understood
-  3    no agent answers
-  4    the agent answered with an error, could not start, or could not go on
-  78   a setting can't be used
+  0    success
+  1    negative result (not ready, not found, timed out waiting, demo failed)
+  2    invalid command line
+  3    agent unreachable
+  4    the agent returned an error, failed to start, or failed while running
+  78   invalid configuration
   130  interrupted";
 
 /// An exit code from one of the constants here.

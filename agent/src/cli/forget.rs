@@ -1,4 +1,4 @@
-//! `weft forget`: a peer is gone for good.
+//! `weft forget`: removes a permanently failed peer from the horizon.
 
 use std::process::ExitCode;
 
@@ -8,13 +8,15 @@ use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure, NO, code};
 use crate::http::types::{ForgetAnswer, ForgetRequest, Unforgotten};
 
-/// Stop waiting for a peer that is gone for good.
+/// Stop waiting for a peer that is permanently gone.
 ///
-/// A peer that was declared down may be alive across a split, so how fresh the caches are can't be
-/// bounded without it: the bound stands still, or holds among the reachable peers only. Say so when
-/// it will not come back, and what is known of its records counts as all there will be. The other
-/// agents hear of it from this one. If it does come back, its records are applied as ever, and the
-/// bound waits for it again once it has caught up. Exits 1 if the peer is live, or not known.
+/// A peer that is down may still be writing on the other side of a network partition. The horizon
+/// (the time up to which all invalidations are applied) therefore stops under the strict policy, or
+/// covers only reachable peers under the available policy.
+///
+/// This command declares that the peer has no records beyond those already known, and tells the
+/// other peers. If the peer does return, its records are applied as usual, and the horizon includes
+/// it again once it has caught up. Exits 1 if the peer is alive or unknown.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -40,11 +42,11 @@ pub(super) fn run(args: &ForgetArgs) -> Result<ExitCode, Failure> {
     response.print(args.client.output, |answer: &ForgetAnswer| match answer.reason {
         None if answer.forgotten == 1 => "1 stream forgotten\n".to_owned(),
         None => format!("{} streams forgotten\n", answer.forgotten),
-        Some(Unforgotten::Live) => format!("nothing forgotten: {peer} is live\n"),
+        Some(Unforgotten::Live) => format!("nothing forgotten: {peer} is alive\n"),
         Some(Unforgotten::Over) => {
-            format!("nothing to forget: {peer} has left or was forgotten before\n")
+            format!("nothing to forget: {peer} has left or was already forgotten\n")
         }
-        Some(Unforgotten::Unknown) => format!("nothing forgotten: {peer} is not known here\n"),
+        Some(Unforgotten::Unknown) => format!("nothing forgotten: {peer} is not a known peer\n"),
     })?;
     let is_over = matches!(answer.reason, None | Some(Unforgotten::Over));
     Ok(if is_over { ExitCode::SUCCESS } else { code(NO) })

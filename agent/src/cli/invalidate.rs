@@ -1,4 +1,4 @@
-//! `weft invalidate`: drops keys everywhere, one by one or many at once.
+//! `weft invalidate`: publishes invalidations, splitting long key lists into several requests.
 
 use std::collections::BTreeSet;
 use std::io::BufRead as _;
@@ -27,11 +27,13 @@ const JSON_BYTES_PER_KEY: usize = 3;
 /// The rest of the request: braces, field names and the namespace.
 const JSON_BYTES_AROUND: usize = 1024;
 
-/// Drop keys from the caches of all peers.
+/// Invalidate cache entries on all peers.
 ///
-/// Returns when the agent has published that; the others apply it within moments, and a peer that is
-/// unreachable as soon as it is back. With --acked it returns when so many others have applied it, and
-/// with 1 if they don't in time; nothing is undone then.
+/// Returns once the agent has published the invalidations. Other peers apply them asynchronously;
+/// an unreachable peer catches up when it reconnects. With --acked or --wait, the command also
+/// waits for confirmation and exits 1 on timeout. A timeout does not undo the invalidation.
+///
+/// KEY is literal: use --pattern for wildcards. To remove replicated values, use `weft delete`.
 #[derive(Debug, Args)]
 // So that who names none of them is told of all.
 #[command(group = ArgGroup::new("what").args(["keys", "tag", "prefix", "pattern", "all", "stdin"]).required(true).multiple(true))]
@@ -49,56 +51,56 @@ const JSON_BYTES_AROUND: usize = 1024;
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct InvalidateArgs {
-    /// Name of the cache
+    /// Namespace (cache name)
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     namespace: String,
-    /// Drop everything in the cache
+    /// Invalidate every entry in the namespace
     #[arg(long, conflicts_with_all = ["stdin", "keys", "tag", "prefix", "pattern"])]
     all: bool,
-    /// Drop what was stored with this tag
+    /// Invalidate entries with this tag; repeatable
     #[arg(long, value_name = "TAG")]
     tag: Vec<String>,
-    /// Drop every key that begins so
+    /// Invalidate keys with this prefix; repeatable
     // An unset variable of a shell must not drop everything.
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Vec<String>,
-    /// Drop every key that matches: * is any text, ? any byte, and \ takes their meaning away
+    /// Invalidate keys matching a glob (* any bytes, ? one byte, \ escapes); repeatable
     #[arg(long, value_name = "TEXT")]
     pattern: Vec<String>,
-    /// Also drop what was stored as depending on the keys
+    /// Also invalidate entries that depend on the keys
     #[arg(long)]
     cascade: bool,
-    /// Let caches that can show the old values, marked, while they load new ones
+    /// Mark entries stale, so that caches configured for it can serve them while reloading
     #[arg(long)]
     soft: bool,
-    /// Whether it goes ahead of what waits to be sent
+    /// Send priority; high goes ahead of queued records
     #[arg(long, value_enum, value_name = "WHICH", default_value_t)]
     priority: PriorityName,
-    /// Only on this peer, and others that are named
+    /// Apply only on this peer and any other listed peers or zones; repeatable
     #[arg(long, value_name = "PEER")]
     only_peer: Vec<String>,
-    /// Only on the peers in this zone, and others that are named
+    /// Apply only in this zone and any other listed peers or zones; repeatable
     #[arg(long, value_name = "ZONE")]
     only_zone: Vec<String>,
-    /// Only here and in these regions, with commas between them
+    /// Apply only in the agent's region and these regions (comma-separated)
     #[arg(long, value_name = "REGIONS", value_delimiter = ',', conflicts_with = "only_here")]
     regions: Vec<String>,
-    /// Only in the agent's own region
+    /// Apply only in the agent's region
     #[arg(long, conflicts_with = "wait")]
     only_here: bool,
-    /// Say why, to whoever watches
+    /// Reason to show to watchers
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Read keys from stdin too, one a line
+    /// Also read keys from stdin, one per line
     #[arg(long)]
     stdin: bool,
-    /// Keys to drop
+    /// Keys to invalidate
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
-    /// Wait until so many other peers have applied it
+    /// Wait until this many other peers have applied the invalidation
     #[arg(long, value_name = "PEERS")]
     acked: Option<usize>,
-    /// These others are in so many zones
+    /// Require the acknowledgements to come from this many zones
     #[arg(long, value_name = "ZONES", requires = "acked")]
     zones: Option<usize>,
     #[command(flatten)]
@@ -110,7 +112,7 @@ pub(super) struct InvalidateArgs {
 pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
     if args.acked.is_some() && args.wait.timeout() > ACKED_TIMEOUT_MAX {
         let most = ACKED_TIMEOUT_MAX.as_secs();
-        return Err(Failure::new(USAGE, format!("with --acked the --timeout is at most {most}s")));
+        return Err(Failure::new(USAGE, format!("--timeout must be at most {most}s with --acked")));
     }
     let mut sender = Sender {
         client: Client::new(&args.client, args.wait.timeout())?,
@@ -166,7 +168,10 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         if awaited.is_empty() {
             return Err(after(
                 published,
-                Failure::new(NO, "no region gets all of the keys: there is no quorum".to_owned()),
+                Failure::new(
+                    NO,
+                    "cannot reach a quorum: no region receives all of the keys".to_owned(),
+                ),
             ));
         }
         let (regions, namespace) = (awaited.into_iter().collect(), Some(args.namespace.clone()));

@@ -1,7 +1,6 @@
-//! `weft keys`: makes keys, and changes those of a running agent.
+//! `weft keys`: generates encryption keys and rotates the keyring of a running agent.
 //!
-//! A key is read from a file or from standard input, never from the command line, which everybody
-//! on the host can read.
+//! Keys are read from a file or stdin, never from arguments, which other users on the host can see.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,12 +20,12 @@ const PEERS_ANSWER: Duration = Duration::from_secs(2);
 /// Standard input is read up to here: a few keys with remarks.
 const INPUT_BYTES_MAX: u64 = 64 * 1024;
 
-/// Make a key for a mesh, or change the keys of a running agent.
+/// Generate and rotate encryption keys.
 ///
-/// To change a mesh's key without downtime: `add` the new one at every agent, then `use` it at
-/// every agent, then `drop` the old one at every agent. An agent refuses to use a key that a live
-/// peer has not announced, and to drop one that a live peer uses; it names those peers. What is
-/// changed here lasts until the agent ends: change its key file too.
+/// To rotate a key without downtime, `add` the new key on every agent, then `use` it on every
+/// agent, then `drop` the old key on every agent. An agent refuses to use a key that a live peer
+/// has not announced, or to drop one that a live peer still uses, and names those peers. Changes
+/// last only until the agent exits, so update its key file as well.
 #[derive(Debug, Args)]
 #[command(arg_required_else_help = true, after_long_help = format!(
     "Examples:
@@ -45,39 +44,46 @@ pub(super) struct KeysArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeysCommand {
-    /// Print a new key, as a line for a key file; its id goes to stderr.
-    #[command(after_long_help = EXIT_CODES_HELP)]
+    /// Generate a key.
+    ///
+    /// Prints the key to stdout in key file format, and its ID to stderr. Needs no agent.
+    #[command(after_long_help = example("(umask 077; weft keys new > new.key)"))]
     New,
-    /// Show the ids of the keys that an agent accepts.
-    #[command(after_long_help = EXIT_CODES_HELP)]
+    /// List the IDs of the keys in an agent's keyring.
+    #[command(after_long_help = example("weft keys list"))]
     List {
         #[command(flatten)]
         asked: Asked,
     },
-    /// Have an agent accept the keys in a file too; those that it has already are left out.
-    #[command(after_long_help = EXIT_CODES_HELP)]
+    /// Add keys to an agent's keyring, skipping those it already has.
+    #[command(after_long_help = example("weft keys add new.key"))]
     Add {
-        /// The file, one key a line; `-` for standard input
+        /// Key file with one key per line, or `-` for stdin
         file: PathBuf,
         #[command(flatten)]
         asked: Asked,
     },
-    /// Have an agent close its packets with a key, if every live peer accepts it.
-    #[command(after_long_help = EXIT_CODES_HELP)]
+    /// Encrypt outgoing packets with a key; fails unless every live peer has it.
+    #[command(after_long_help = example("weft keys use 127547f7"))]
     Use {
-        /// The key's id
+        /// Key ID, as shown by `weft keys list`
         id: String,
         #[command(flatten)]
         asked: Asked,
     },
-    /// Have an agent accept a key no longer, if no live peer uses it.
-    #[command(after_long_help = EXIT_CODES_HELP)]
+    /// Remove a key from an agent's keyring; fails if a live peer still uses it.
+    #[command(after_long_help = example("weft keys drop 0a1b2c3d"))]
     Drop {
-        /// The key's id
+        /// Key ID, as shown by `weft keys list`
         id: String,
         #[command(flatten)]
         asked: Asked,
     },
+}
+
+/// The end of a subcommand's long help.
+fn example(command: &str) -> String {
+    format!("Examples:\n  {command}\n\n{EXIT_CODES_HELP}")
 }
 
 pub(super) fn run(args: &KeysArgs) -> Result<ExitCode, Failure> {
@@ -135,11 +141,11 @@ fn change(what: &str, id: &str, asked: &Asked) -> Result<ExitCode, Failure> {
 
 fn table(document: &KeysDocument) -> String {
     if document.keys.is_empty() {
-        return "no keys: packets travel in the clear\n".to_owned();
+        return "no keys: packets are not encrypted\n".to_owned();
     }
     let line = |(at, id): (usize, &String)| {
         let used = if at == 0 {
-            format!("  closes packets, {}", document.encryption)
+            format!("  encrypts outgoing packets, {}", document.encryption)
         } else {
             String::new()
         };

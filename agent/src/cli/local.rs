@@ -1,5 +1,5 @@
-//! Reaches an agent on this host by the Unix socket beside its address, where root and the agent's own
-//! user need no token.
+//! Unix socket transport to a local agent. Over this socket, root and the agent's user need no
+//! bearer token.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;

@@ -1,4 +1,4 @@
-//! `weft members`: who is there.
+//! `weft members`: prints the membership list.
 
 use std::process::ExitCode;
 
@@ -9,7 +9,11 @@ use super::exit::{EXIT_CODES_HELP, Failure};
 use super::table::{Align, Table};
 use crate::http::types::Members;
 
-/// List the peers that an agent knows.
+/// List the peers in the mesh.
+///
+/// Shows the agent's view of the membership. Peers that left or went down stay listed for an hour.
+/// BOOT is the peer's generation, which increases when it restarts. RTT MS is the round-trip time
+/// from the agent in milliseconds.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

@@ -1,9 +1,8 @@
-//! The command line: `weft agent` runs a peer, `weft demo` a small mesh on this machine, and
-//! everything else asks an agent through its admin interface.
+//! The `weft` command line.
 //!
-//! Data goes to stdout and everything else to stderr; exit codes are in `exit`. Each subcommand
-//! has a file, with its arguments on top and what it does below. The clients know the admin
-//! interface's JSON and nothing of the mesh behind it.
+//! `weft agent` runs a peer and `weft demo` runs a small local mesh. Most other commands are
+//! clients of an agent's admin API and depend only on its JSON. Data goes to stdout and diagnostics
+//! to stderr. See `docs/reference/cli.md` for the commands and exit codes.
 
 mod agent;
 mod agent_args;
@@ -32,13 +31,14 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
 use self::exit::{EXIT_CODES_HELP, Failure};
 
-/// Keeps the in-process caches of a fleet coherent, with no infrastructure to run.
+/// Keep in-process caches coherent across servers, without a broker or coordinator.
 #[derive(Debug, Parser)]
 #[command(
     name = "weft",
@@ -48,11 +48,11 @@ use self::exit::{EXIT_CODES_HELP, Failure};
     disable_help_subcommand = true,
     after_long_help = format!("{}\n{EXIT_CODES_HELP}", concat!(
         "Examples:\n",
-        "  weft demo                                  see a mesh of five peers at work\n",
-        "  weft agent --name a                        run a peer on this machine\n",
+        "  weft demo                                  run a five-peer demo on this machine\n",
+        "  weft agent --name a                        start a peer\n",
         "  weft agent --name b --bind 127.0.0.1:7947 --seed 127.0.0.1:7946 --http 127.0.0.1:7981\n",
-        "  weft members                               who is there\n",
-        "  weft invalidate --namespace users 42       drop a key everywhere\n",
+        "  weft members                               list the peers\n",
+        "  weft invalidate --namespace users 42       invalidate a key on every peer\n",
     ))
 )]
 struct Cli {
@@ -60,56 +60,45 @@ struct Cli {
     command: Command,
 }
 
+// Help text comes from the argument structs. A doc comment on a variant would replace it.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a peer until SIGTERM or SIGINT.
     Agent(Box<agent_args::AgentArgs>),
-    /// Run a small mesh on this machine, kill a peer, and check that nothing is lost.
     Demo(demo::DemoArgs),
-    /// List the peers that an agent knows.
     Members(members::MembersArgs),
-    /// Show how an agent is doing: streams, queue, socket, warnings.
     Status(status::StatusArgs),
-    /// Drop keys from the caches of all peers.
     Invalidate(Box<invalidate::InvalidateArgs>),
-    /// Print a value that an agent holds; exit 1 if there is none.
     Get(values::GetArgs),
-    /// Set a value that agents hold.
     Set(values::SetArgs),
-    /// Delete values that agents hold.
     Delete(values::DeleteArgs),
-    /// Print all values of a namespace that an agent holds.
     Dump(values::DumpArgs),
-    /// Keep what hangs on a lease in all caches, for so long.
     Lease(records::LeaseArgs),
-    /// Send a message to whoever watches a key.
     Publish(records::PublishArgs),
-    /// List the other regions, and how far behind each is.
     Regions(regions::RegionsArgs),
-    /// Pause, resume or resync what comes from another region.
     Link(regions::LinkArgs),
-    /// Show how far a write has come in other regions, or wait for it.
     Op(op::OpArgs),
-    /// Say to which regions a change of a key goes, and why.
     Why(regions::WhyArgs),
-    /// Stop waiting for a peer that is gone for good.
     Forget(forget::ForgetArgs),
-    /// Print records as an agent applies them.
     Watch(watch::WatchArgs),
-    /// Say whether an agent is ready; exit 1 if not.
     Check(check::CheckArgs),
-    /// Wait until an agent sees a number of peers; exit 1 on timeout, or 3 if no agent has answered.
     Wait(wait::WaitArgs),
-    /// Make a key for a mesh, or change the keys of a running agent.
     Keys(keys::KeysArgs),
-    /// Print or check an agent's configuration.
     Config(config::ConfigArgs),
-    /// One peer of the demo.
+    /// Run one peer of `weft demo` (internal).
     #[command(hide = true)]
     DemoPeer(demo::peer::PeerArgs),
+    /// Point to the separate `weft-sim` program.
+    #[command(hide = true, disable_help_flag = true)]
+    Sim {
+        #[arg(value_name = "ARGS", trailing_var_arg = true, allow_hyphen_values = true)]
+        _arguments: Vec<OsString>,
+    },
 }
 
-/// Runs the command line that the process was started with; returns what it exits with.
+/// Runs the `weft` command with the arguments of this process and returns its exit code.
+///
+/// Errors are printed to stderr. Do not call this inside a tokio runtime: `weft agent` and
+/// `weft demo` start their own.
 #[must_use]
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse_from(std::env::args_os()) {
@@ -169,5 +158,10 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Keys(args) => keys::run(&args),
         Command::Config(args) => config::run(&args),
         Command::DemoPeer(args) => Ok(demo::peer::run(args)?),
+        Command::Sim { .. } => Err(Failure::new(
+            exit::USAGE,
+            "the simulator is the separate program `weft-sim`; in a checkout, run \
+             `cargo run --release -p weft-sim`",
+        )),
     }
 }

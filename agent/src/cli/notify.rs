@@ -1,5 +1,5 @@
-//! Tells systemd about the state of the process: one datagram to `$NOTIFY_SOCKET`, as described in
-//! `sd_notify(3)`. Without the variable nothing happens, and nothing here can fail the agent.
+//! systemd readiness notification (`sd_notify(3)`). Does nothing unless `$NOTIFY_SOCKET` is set.
+//! Failures are logged and never stop the agent.
 
 use std::ffi::OsStr;
 use std::io;

@@ -1,4 +1,4 @@
-//! `weft op`: how far a write has come in other regions.
+//! `weft op`: tracks a write across regions. Also defines the `--wait` flags.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,10 +17,12 @@ use crate::http::types::{OperationAnswer, OperationRequest, WaitRequest};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Show how far a write has come in other regions, or wait for it; exit 1 if the time is up.
+/// Show or wait for the progress of a write in other regions.
 ///
-/// A write is sent in its own region, exported when a gateway there has it, imported when a gateway of the other region has published it,
-/// and applied when each live peer there has. Any agent of the writer's region answers. When the time is up only the waiting ends.
+/// A write passes four stages: sent (published in its own region), exported (received by a gateway
+/// there), imported (published by a gateway of the other region) and applied (by every live peer
+/// there). Any agent in the writer's region can answer. Exits 1 if --wait times out; the write
+/// continues to propagate.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -32,7 +34,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct OpArgs {
-    /// The operation; without one, all that the agent has published
+    /// Operation ID [default: everything the agent has published so far]
     id: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
@@ -44,16 +46,16 @@ pub(super) struct OpArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(super) struct WaitArgs {
-    /// Wait until it is sent, exported, imported or applied in other regions
+    /// Wait for a stage in other regions: sent, exported, imported or applied
     #[arg(long, value_name = "STAGE")]
     wait: Option<Stage>,
-    /// Wait for these regions only, with commas between them
+    /// Wait only for these regions (comma-separated)
     #[arg(long, value_name = "REGIONS", value_delimiter = ',', requires = "wait")]
     wait_in: Vec<String>,
-    /// Any so many regions are enough
+    /// Stop waiting once this many regions reach the stage
     #[arg(long, value_name = "N", requires = "wait")]
     quorum: Option<usize>,
-    /// How long to wait [default: 5s, with --wait 30s; then 60s at most]
+    /// Timeout; at most 60s with --wait [default: 5s, or 30s with --wait]
     #[arg(long, env = "WEFT_TIMEOUT", value_name = "DURATION", value_parser = parse_timeout, help_heading = "Agent")]
     timeout: Option<Duration>,
 }
@@ -97,6 +99,6 @@ pub(super) fn table(operation: &OperationAnswer) -> String {
         let missing: Vec<_> = progress.laggards.iter().cloned().chain(down).collect();
         table.row([region.clone(), progress.stage.to_string(), printable(&missing.join(", "))]);
     }
-    let late = if operation.is_late() { "the time is up; it goes on its way\n" } else { "" };
+    let late = if operation.is_late() { "timed out; the write is still propagating\n" } else { "" };
     format!("operation {}\n{}{late}", operation.id, table.render())
 }

@@ -1,4 +1,4 @@
-//! Data on stdout. A reader that has seen enough closes the pipe, which is no failure.
+//! Output formats and stdout helpers. A closed pipe is not an error.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -8,9 +8,9 @@ use super::exit::{AGENT, Failure};
 /// How a client shows its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
-    /// For people.
+    /// Human-readable text
     Table,
-    /// For programs: one JSON document.
+    /// Machine-readable JSON
     Json,
 }
 

@@ -1,4 +1,4 @@
-//! `weft lease` and `weft publish`: what a script can say to all peers beside invalidations.
+//! `weft lease` and `weft publish`: lease renewals and messages for watchers.
 
 use std::io::Read as _;
 use std::process::ExitCode;
@@ -13,10 +13,11 @@ use crate::http::to_hex;
 use crate::http::types::InvalidateAnswer;
 use crate::http::{LeaseRequest, MessageRequest};
 
-/// Keep what hangs on a lease in all caches, for so long from now on.
+/// Grant, renew or revoke a lease.
 ///
-/// Run it again every third of that time, for as long as whoever the lease stands for is there. When nobody has for
-/// so long, every peer drops what hangs on it.
+/// Cache entries attached to a lease are removed on every peer when it expires or is revoked. The
+/// lifetime counts from now. To keep the lease alive, repeat the command every third of its
+/// lifetime.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -26,16 +27,16 @@ use crate::http::{LeaseRequest, MessageRequest};
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct LeaseArgs {
-    /// Name of the cache
+    /// Namespace (cache name)
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     namespace: String,
     /// Name of the lease
     #[arg(value_name = "LEASE")]
     name: String,
-    /// How long it lives
+    /// Lifetime of the lease, such as 30s
     #[arg(long = "for", value_name = "DURATION", value_parser = crate::config::duration::parse_timeout, required_unless_present = "revoke")]
     lifetime: Option<Duration>,
-    /// End it now
+    /// Revoke the lease now
     #[arg(long, conflicts_with = "lifetime")]
     revoke: bool,
     #[command(flatten)]
@@ -59,7 +60,9 @@ pub(super) fn lease(args: &LeaseArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Send a message to whoever watches a key.
+/// Publish a message to the watchers of a key.
+///
+/// Watchers on every peer receive the message. It does not invalidate the key.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -69,13 +72,13 @@ pub(super) fn lease(args: &LeaseArgs) -> Result<ExitCode, Failure> {
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct PublishArgs {
-    /// Name of the cache that the key belongs to
+    /// Namespace (cache name)
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     namespace: String,
-    /// What it is about
+    /// Key to publish under
     #[arg(value_name = "KEY")]
     key: String,
-    /// What it says; from stdin unless it is given
+    /// Message text [default: read from stdin]
     #[arg(value_name = "MESSAGE")]
     message: Option<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `weft regions`, `weft link` and `weft why`: the other regions, the links with them, and what goes there.
+//! `weft regions`, `weft link` and `weft why`: inspect and control cross-region forwarding.
 
 use std::process::ExitCode;
 
@@ -10,25 +10,39 @@ use super::output::printable;
 use super::table::{Align, Table};
 use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, WhyAnswer};
 
-/// List the other regions, and how far behind each is.
+/// List the other regions and their replication lag.
 ///
-/// Any agent of a region answers: it asks the gateways. BEHIND says how old what came from a region may be.
+/// Any agent in the region can answer, because it queries the gateways. BEHIND S is an upper bound,
+/// in seconds, on how far this region lags behind the other.
 #[derive(Debug, Args)]
-#[command(after_long_help = EXIT_CODES_HELP)]
+#[command(after_long_help = format!(
+    "Examples:
+  weft regions
+  weft regions --output json | jq '.regions[].age_ms'
+
+{EXIT_CODES_HELP}"
+))]
 pub(super) struct RegionsArgs {
     #[command(flatten)]
     asked: Asked,
 }
 
-/// Pause, resume or resync what comes from another region.
+/// Pause, resume or resync the link from another region.
 ///
-/// Any agent of a region can say so, and it holds for all of its gateways.
+/// Run it against any agent in the region. It applies to all of the region's gateways.
 #[derive(Debug, Args)]
-#[command(after_long_help = EXIT_CODES_HELP)]
+#[command(after_long_help = format!(
+    "Examples:
+  weft link pause us
+  weft link resume us
+  weft link resync us
+
+{EXIT_CODES_HELP}"
+))]
 pub(super) struct LinkArgs {
-    /// What to do
+    /// Action to take
     action: Action,
-    /// The other region
+    /// Name of the other region
     region: String,
     #[command(flatten)]
     asked: Asked,
@@ -36,24 +50,25 @@ pub(super) struct LinkArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Action {
-    /// Take in nothing from there; nothing is lost
+    /// Stop importing records from the region; none are lost
     Pause,
-    /// Go on where it was
+    /// Resume importing from where it stopped
     Resume,
-    /// Drop all carried namespaces in this region, and compare held values
+    /// Flush all forwarded caches in this region and run anti-entropy on replicated values
     Resync,
 }
 
-/// Say to which regions a change of a key goes, and why.
+/// Explain which regions receive changes to a key.
 ///
-/// That depends on what the gateways carry, and on the scopes of the agent that is asked.
+/// The result depends on the namespaces that the gateways forward (--carry) and on the scope rules
+/// of the queried agent (--scope).
 #[derive(Debug, Args)]
-#[command(after_long_help = EXIT_CODES_HELP)]
+#[command(after_long_help = format!("Examples:\n  weft why -n users vip/7\n\n{EXIT_CODES_HELP}"))]
 pub(super) struct WhyArgs {
-    /// Name of the cache
+    /// Namespace (cache name)
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     namespace: String,
-    /// The key
+    /// Key to look up
     key: String,
     #[command(flatten)]
     asked: Asked,
@@ -81,9 +96,9 @@ pub(super) fn why(WhyArgs { namespace, key, asked }: &WhyArgs) -> Result<ExitCod
     answer.print(asked.client.output, |WhyAnswer { why, regions, .. }: &WhyAnswer| {
         let why = printable(why);
         if regions.is_empty() {
-            format!("it goes to no other region that is known here: {why}\n")
+            format!("not forwarded to any known region: {why}\n")
         } else {
-            format!("it goes to these regions: {why}\n{}", rows(regions))
+            format!("forwarded to these regions: {why}\n{}", rows(regions))
         }
     })?;
     Ok(ExitCode::SUCCESS)
@@ -104,7 +119,7 @@ fn rows(regions: &[RegionRow]) -> String {
         let behind = region.age_ms.map(|age| format!("{}.{:03}", age / 1_000, age % 1_000));
         let state = match (region.paused, region.gateways, &region.via) {
             (true, ..) => "paused".to_owned(),
-            (false, 0, Some(via)) => format!("by way of {via}"),
+            (false, 0, Some(via)) => format!("via {via}"),
             (false, 0, None) => "not connected".to_owned(),
             (false, ..) => "connected".to_owned(),
         };
@@ -134,7 +149,7 @@ mod tests {
             "\
 REGION  GATEWAYS  BEHIND S  STATE
 ap             0         -  not connected
-sa             0     2.500  by way of us
+sa             0     2.500  via us
 us             2     1.250  paused
 "
         );

@@ -1,4 +1,4 @@
-//! The signals an agent listens to.
+//! Unix signal handling for the agent.
 
 use std::convert::Infallible;
 use std::io;
@@ -41,7 +41,7 @@ impl Signals {
     /// Ends the process when another such signal comes; never returns.
     pub(super) async fn end_at_once(&mut self) -> Infallible {
         let signal = self.wait_for_end().await;
-        warn!(signal, "ending at once");
+        warn!(signal, "second signal received; exiting immediately");
         std::process::exit(i32::from(INTERRUPTED));
     }
 }

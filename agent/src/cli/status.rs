@@ -1,4 +1,4 @@
-//! `weft status`: one screen about one peer.
+//! `weft status`: renders an agent's status document as text.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -14,13 +14,21 @@ use crate::http::types::{Link, StatusDocument, Stream};
 /// A horizon older than this says whom it waits for: in a healthy mesh it is younger.
 const HORIZON_LATE_MS: u64 = 5_000;
 
-/// Show how an agent is doing: streams, queue, socket, warnings.
+/// Show an agent's health, replication progress and warnings.
+///
+/// The horizon is the time up to which the agent has applied all invalidations. The table has one
+/// row per stream: the numbered records that one peer has published since it started.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
-    "Columns of the streams: APPLIED up to this number without a hole; HEAD newest number known;
-MISSING known but not applied yet; FLOOR oldest number that can still be supplied from here.
-A stream has ended when its peer is gone and all of it is applied; when all peers have it, it is
-forgotten.
+    "Stream columns:
+  BOOT       generation of the peer; increases when it restarts
+  STATE      state of the peer; 'ended' once it is gone and all its records are applied
+  APPLIED    highest sequence number applied with no gaps before it
+  HEAD       highest sequence number known to exist
+  MISSING    records known to exist but not yet applied
+  FLOOR      lowest sequence number this agent can still resend
+  LOG BYTES  size of the records kept for resending
+An ended stream is removed once every peer has all of it.
 
 Examples:
   weft status

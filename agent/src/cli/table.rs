@@ -1,4 +1,4 @@
-//! Aligned columns: words to the left, numbers to the right, two spaces between.
+//! Plain-text tables with aligned columns.
 
 use super::output::printable;
 

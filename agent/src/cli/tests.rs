@@ -1,4 +1,4 @@
-//! The command line as a whole: it is consistent, and its help says what it must.
+//! Tests of argument parsing and help text across all commands.
 
 use clap::CommandFactory as _;
 
@@ -71,6 +71,46 @@ fn lines_that_must_not() {
     ] {
         assert_eq!(parse(line).expect_err(line).exit_code(), i32::from(exit::USAGE), "{line}");
     }
+}
+
+#[test]
+fn replicated_flags_accept_hidden_held_aliases() {
+    let line =
+        "weft agent --replicated a --replicated b --replicated-dir /d --replicated-limit 2MiB";
+    let parsed = |line: &str| format!("{:?}", parse(line).expect(line));
+    assert_eq!(parsed(&line.replace("replicated", "held")), parsed(line));
+    assert!(parse("weft agent --replicated-dir /a --held-dir /b").is_err());
+
+    let mut agent = Cli::command().find_subcommand("agent").expect("a subcommand").clone();
+    let help = agent.render_long_help().to_string();
+    assert!(help.contains("--replicated-limit") && !help.contains("--held"), "{help}");
+}
+
+#[test]
+fn sim_points_to_weft_sim_for_any_arguments() {
+    for line in ["weft sim", "weft sim --help", "weft sim -h", "weft sim storm --seed 7 -- -x"] {
+        let failure = run(parse(line).expect(line).command).expect_err(line);
+        assert_eq!(failure.code, exit::USAGE, "{line}");
+        assert!(failure.message.contains("cargo run --release -p weft-sim"), "{line}");
+    }
+    assert!(Cli::command().find_subcommand("sim").expect("a subcommand").is_hide_set());
+}
+
+#[test]
+fn long_help_has_a_summary_and_examples() {
+    let mut commands = vec![Cli::command()];
+    while let Some(mut command) = commands.pop() {
+        commands.extend(command.get_subcommands().filter(|sub| !sub.is_hide_set()).cloned());
+        let help = command.render_long_help().to_string();
+        assert!(command.get_about().is_some() && help.contains("Examples:"), "{help}");
+    }
+}
+
+#[test]
+fn long_help_shows_the_description_of_the_argument_struct() {
+    let command = Cli::command();
+    let forget = command.find_subcommand("forget").expect("a subcommand");
+    assert!(forget.get_long_about().is_some_and(|text| text.to_string().contains("partition")));
 }
 
 #[test]

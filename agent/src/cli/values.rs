@@ -1,4 +1,4 @@
-//! `weft get`, `set`, `delete` and `dump`: values that an agent holds.
+//! `weft get`, `set`, `delete` and `dump`: access to replicated namespaces.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::ExitCode;
@@ -17,7 +17,7 @@ use crate::http::{from_hex, to_hex};
 /// Which namespace, and of which agent.
 #[derive(Debug, Args)]
 struct Place {
-    /// Name of the namespace, which the agent holds (--held)
+    /// Namespace that the agent replicates (see `weft agent --replicated`)
     #[arg(short, long, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
@@ -30,16 +30,19 @@ impl Place {
     }
 }
 
-/// Print the value of a key; exit 1 if it has none.
+/// Print a replicated value.
+///
+/// Reads the agent's own replica. Prints the value and a newline, in hexadecimal if it is not valid
+/// UTF-8. Exits 1 if the key does not exist.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n pictures logo --raw > logo.png\n\n{EXIT_CODES_HELP}"))]
 pub(super) struct GetArgs {
     #[command(flatten)]
     place: Place,
-    /// The key
+    /// Key to read
     #[arg(value_name = "KEY")]
     key: String,
-    /// Print the bytes as they are: otherwise a line end follows, and what is no text comes as hexadecimal digits
+    /// Print the exact bytes, without hexadecimal encoding or a trailing newline
     #[arg(long, conflicts_with = "output")]
     raw: bool,
 }
@@ -64,7 +67,10 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
     Ok(if found.found { ExitCode::SUCCESS } else { exit::code(NO) })
 }
 
-/// Set the value of a key, on this agent and all others that hold the namespace.
+/// Set a replicated value.
+///
+/// The write is visible on this agent immediately and reaches the other replicas asynchronously.
+/// With --acked, exits 1 if too few replicas confirm it in time; the write is not rolled back.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -76,19 +82,19 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
 pub(super) struct SetArgs {
     #[command(flatten)]
     place: Place,
-    /// The key
+    /// Key to write
     #[arg(value_name = "KEY")]
     key: String,
-    /// The value; from stdin unless it is given
+    /// Value to store [default: read from stdin]
     #[arg(value_name = "VALUE")]
     value: Option<String>,
-    /// How long it lives; for ever unless this is given
+    /// Time to live [default: no expiry]
     #[arg(long, value_name = "DURATION", value_parser = crate::config::duration::parse)]
     ttl: Option<Duration>,
-    /// A tag, by which it can be deleted with others; may be repeated
+    /// Tag for use with `weft delete --tag`; repeatable
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
-    /// Wait until so many other holders have it
+    /// Wait until this many other replicas have the value
     #[arg(long, value_name = "N")]
     acked: Option<usize>,
 }
@@ -105,7 +111,7 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
         }
     }
     if args.key.len() + value.len() > VALUE_BYTES_MAX {
-        let message = format!("key and value have at most {VALUE_BYTES_MAX} bytes together");
+        let message = format!("key and value together exceed the limit of {VALUE_BYTES_MAX} bytes");
         return Err(Failure::new(USAGE, message));
     }
     let mut request = SetRequest {
@@ -128,7 +134,7 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
     answer.print(args.place.asked.client.output, |answer: &WrittenAnswer| {
         match answer.acked_only {
             Some(holders) => {
-                format!("set, but confirmed in time by only {holders} of the others\n")
+                format!("set, but only {holders} of the other replicas confirmed it in time\n")
             }
             None => "set\n".to_owned(),
         }
@@ -136,7 +142,9 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
     Ok(if done.acked_only.is_none() { ExitCode::SUCCESS } else { exit::code(NO) })
 }
 
-/// Delete keys, or everything, on this agent and all others that hold the namespace.
+/// Delete replicated values.
+///
+/// Deletes by key, by tag, or the whole namespace, on every replica.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -149,13 +157,13 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
 pub(super) struct DeleteArgs {
     #[command(flatten)]
     place: Place,
-    /// The keys
+    /// Keys to delete
     #[arg(value_name = "KEY", required_unless_present_any = ["all", "tag"], conflicts_with_all = ["all", "tag"])]
     keys: Vec<String>,
-    /// Delete everything in the namespace
+    /// Delete every value in the namespace
     #[arg(long)]
     all: bool,
-    /// Delete everything that was set with this tag
+    /// Delete every value with this tag
     #[arg(long, value_name = "TAG", conflicts_with = "all")]
     tag: Option<String>,
 }
@@ -169,7 +177,10 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Print all keys and their values, in no order of use.
+/// Print all keys and values of a replicated namespace.
+///
+/// Prints one entry per line in unspecified order: key and value separated by a tab, or one JSON
+/// object with --output json.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -181,7 +192,7 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
 pub(super) struct DumpArgs {
     #[command(flatten)]
     place: Place,
-    /// Only keys that begin so
+    /// Print only keys with this prefix
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     prefix: String,
 }
@@ -191,10 +202,10 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
     let query = [("namespace", args.place.namespace.clone()), ("prefix", args.prefix.clone())];
     let body = client.stream("/v1/values/dump", &query, &[])?;
     for line in BufReader::new(body.into_reader()).lines() {
-        let broken = |error| Failure::new(AGENT, format!("the answer broke off: {error}"));
+        let broken = |error| Failure::new(AGENT, format!("the dump is incomplete: {error}"));
         let line = line.map_err(broken)?;
         let shown = if args.place.is_for_people() {
-            let odd = |error| Failure::new(AGENT, format!("the agent's answer is odd: {error}"));
+            let odd = |error| Failure::new(AGENT, format!("invalid agent response: {error}"));
             let ValueLine { key, key_hex, value, value_hex } =
                 serde_json::from_str(&line).map_err(odd)?;
             let (key, value) = (key.or(key_hex), value.or(value_hex));

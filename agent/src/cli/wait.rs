@@ -1,4 +1,4 @@
-//! `weft wait`: takes the sleeps out of scripts.
+//! `weft wait`: polls an agent until conditions hold, for use in scripts.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,9 +18,10 @@ const POLL: Duration = Duration::from_millis(50);
 /// One question's share of the time: an agent that is stopped must not eat all of it.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Wait until an agent sees a number of peers; exit 1 on timeout, or 3 if no agent has answered.
+/// Wait until an agent is ready, has converged, or sees enough peers.
 ///
-/// An agent that doesn't answer yet is waited for too. All conditions given have to hold at once.
+/// Keeps retrying if the agent has not started yet. All given conditions must hold at the same
+/// time. On timeout, exits 1, or 3 if the agent is unreachable.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -30,16 +31,16 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct WaitArgs {
-    /// At least so many peers are alive, this one included; 1 or more
+    /// Wait for at least this many live peers, including the agent; 1 or more
     #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     members: Option<usize>,
-    /// Every gate of readiness is open (the default when nothing else is asked for)
+    /// Wait for the agent to be ready (the default if no condition is given)
     #[arg(long)]
     ready: bool,
-    /// Nothing that is known to exist is missing
+    /// Wait until the agent has applied every record it knows of
     #[arg(long)]
     converged: bool,
-    /// How long to wait
+    /// Maximum time to wait
     #[arg(
         long,
         value_name = "DURATION",

@@ -1,4 +1,4 @@
-//! `weft watch`: records as an agent applies them.
+//! `weft watch`: streams records as an agent applies them.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::ExitCode;
@@ -12,14 +12,18 @@ use super::output::{self, Format, Reader, printable};
 use crate::http::types::SCHEMA;
 use crate::http::watch_line::WatchLine;
 
-/// Print records as an agent applies them.
+/// Stream invalidations and messages as an agent applies them.
 ///
-/// Says on stderr when it has begun: what is published from then on is shown, each origin's records in order.
-/// Ends when the agent leaves, after --count records, or when the reader closes the pipe; an agent that ends
-/// before the count is reached is a failure. With --output json each line is one JSON object; its `type` is
-/// hello, applied, flushed, lagged, keepalive or end. The last `cursor` among them is for --after: another
-/// watcher goes on there, at any agent of the mesh. Only the last of the records that come at once has a cursor,
-/// so --count may end before one.
+/// Prints "watching PEER" to stderr once subscribed, then one line per record, in order for each
+/// publishing peer. Stops when the agent leaves, after --count records, or when stdout is closed.
+/// Exits 3 if the agent stops before --count is reached.
+///
+/// With --output json, each line is an object whose `type` is hello, applied, flushed, lagged,
+/// keepalive or end. Pass the last `cursor` to --after to resume, at any agent of the mesh. Only
+/// the last record of a batch has a cursor, so --count may stop before one is printed.
+///
+/// Key invalidations normally carry only a hash of the key. --prefix and --pattern cannot filter
+/// those, and show all of them.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -32,25 +36,25 @@ use crate::http::watch_line::WatchLine;
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct WatchArgs {
-    /// Only this cache
+    /// Show only this namespace
     #[arg(short, long, value_name = "NAME")]
     namespace: Option<String>,
-    /// Only this key
+    /// Show only records that affect this key
     #[arg(short, long, value_name = "KEY", group = "keys")]
     key: Option<String>,
-    /// Only keys that begin so
+    /// Filter by key prefix; records with only a key hash always match
     #[arg(long, value_name = "TEXT", group = "keys")]
     prefix: Option<String>,
-    /// Only keys that match: * stands for any text, ? for one byte
+    /// Filter by key glob (* any bytes, ? one byte); records with only a key hash always match
     #[arg(long, value_name = "PATTERN", group = "keys")]
     pattern: Option<String>,
-    /// Only records of these topics, as invalidation.eu.users: * is one word, # the rest
+    /// Filter by topic, such as invalidation.eu.users (* matches one word, # the rest)
     #[arg(long, value_name = "PATTERN")]
     topic: Option<String>,
-    /// Go on after a cursor of --output json; 0 begins with the oldest record
+    /// Resume after a cursor from --output json; 0 starts at the oldest retained record
     #[arg(long, value_name = "CURSOR")]
     after: Option<Cursor>,
-    /// End after so many records
+    /// Exit after this many records
     #[arg(short = 'c', long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
@@ -78,7 +82,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
         }
         let line = line.map_err(|error| args.gone(applied, &format!(": {error}")))?;
         let parsed = serde_json::from_str(&line)
-            .map_err(|error| Failure::new(AGENT, format!("the agent's stream is odd: {error}")))?;
+            .map_err(|error| Failure::new(AGENT, format!("invalid agent response: {error}")))?;
         let hides = args.namespace.is_none() && is_internal(&parsed);
         applied += u64::from(!hides && matches!(parsed, WatchLine::Applied(_)));
         let shown = match args.client.output {
@@ -96,7 +100,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
             WatchLine::End => return Ok(ExitCode::SUCCESS),
             WatchLine::Hello { schema, .. } if schema != SCHEMA => {
                 let message =
-                    format!("the stream has schema {schema}, this program reads {SCHEMA}");
+                    format!("the stream has schema {schema}, but this client supports {SCHEMA}");
                 return Err(Failure::new(AGENT, message));
             }
             // The agent has subscribed before it says hello.
@@ -117,7 +121,7 @@ impl WatchArgs {
             Some(count) => format!(" after {applied} of {count} records"),
             None => String::new(),
         };
-        Failure::new(UNREACHABLE, format!("the agent is gone{seen}{why}"))
+        Failure::new(UNREACHABLE, format!("lost the connection to the agent{seen}{why}"))
     }
 }
 
@@ -145,7 +149,7 @@ fn sentence(line: &WatchLine) -> Option<String> {
         WatchLine::Lagged { missed, origin, from, to, .. } => {
             format!("lagged: {missed} records of {origin} missed, {from} to {to}")
         }
-        WatchLine::End => "the agent leaves".to_owned(),
+        WatchLine::End => "the agent is shutting down".to_owned(),
         WatchLine::Hello { .. } | WatchLine::Keepalive => return None,
     };
     Some(printable(&text))

@@ -1,4 +1,4 @@
-//! The agent's configuration, checked: what the layers mean together.
+//! Validated agent configuration: merges the layers and checks values and their combinations.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ const HTTP_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::
 const CLUSTER_DEFAULT: &str = "weft";
 const LOG_DEFAULT: &str = "info";
 /// MiB.
-const HELD_LIMIT_DEFAULT: u32 = 256;
+const REPLICATED_LIMIT_DEFAULT: u32 = 256;
 
 /// The peer's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,10 +66,10 @@ pub(crate) struct AgentConfig {
     pub(crate) keys: Sourced<SecretConfig>,
     pub(crate) insecure: Sourced<bool>,
     pub(crate) horizon: Sourced<HorizonPolicy>,
-    pub(crate) held: Sourced<Vec<String>>,
-    pub(crate) held_dir: Sourced<Option<PathBuf>>,
-    /// MiB of each.
-    pub(crate) held_limit: Sourced<u32>,
+    pub(crate) replicated: Sourced<Vec<String>>,
+    pub(crate) replicated_dir: Sourced<Option<PathBuf>>,
+    /// MiB per namespace.
+    pub(crate) replicated_limit: Sourced<u32>,
     /// Where gateways of other regions connect.
     pub(crate) gateway: Sourced<Option<SocketAddr>>,
     /// Other regions, each with or without the address of a gateway: `us=gw.us.example:7990`.
@@ -108,9 +108,14 @@ impl AgentConfig {
             keys: from.secret(Setting::Key, Setting::KeyFile)?,
             insecure: from.switch(Setting::Insecure),
             horizon: from.text_or(Setting::Horizon, HorizonPolicy::default(), horizon)?,
-            held: from.list(Setting::Held, namespace)?,
-            held_dir: from.text_or(Setting::HeldDir, None, |path| Ok(Some(PathBuf::from(path))))?,
-            held_limit: from.text_or(Setting::HeldLimit, HELD_LIMIT_DEFAULT, value::mebibytes)?,
+            replicated: from.list(Setting::Replicated, namespace)?,
+            replicated_dir: from
+                .text_or(Setting::ReplicatedDir, None, |path| Ok(Some(PathBuf::from(path))))?,
+            replicated_limit: from.text_or(
+                Setting::ReplicatedLimit,
+                REPLICATED_LIMIT_DEFAULT,
+                value::mebibytes,
+            )?,
             gateway: from.text_or(Setting::Gateway, None, |text| value::address(text).map(Some))?,
             links: from.list(Setting::Link, link)?,
             carries: from.list(Setting::Carry, namespace)?,
@@ -140,7 +145,7 @@ impl AgentConfig {
             return exposed(
                 &bind.origin,
                 format!(
-                    "{} is not a loopback address and packets are not encrypted: give a key \
+                    "{} is not a loopback address and packets are not encrypted: set a key \
                      (--key-file), or add --insecure (insecure = true) if the network is trusted",
                     bind.value
                 ),
@@ -154,8 +159,8 @@ impl AgentConfig {
                 exposed(
                     &self.http.origin,
                     format!(
-                        "{addr} is not a loopback address and the admin interface asks for no \
-                         token: give one (--http-token-file), or add --http-insecure \
+                        "{addr} is not a loopback address and the admin API has no bearer \
+                         token: set one (--http-token-file), or add --http-insecure \
                          (http-insecure = true) if the network is trusted"
                     ),
                 )
@@ -178,18 +183,21 @@ impl AgentConfig {
         if self.separate_regions.value && !has_region {
             return missing(
                 &self.separate_regions.origin,
-                "this peer names no region: add --region",
+                "separate regions require a region for this peer: add --region",
             );
         }
-        if self.scopes().any(|scope| self.held.value.iter().any(|held| held == scope.namespace())) {
+        if self
+            .scopes()
+            .any(|scope| self.replicated.value.iter().any(|name| name == scope.namespace()))
+        {
             return missing(
                 &self.scopes.origin,
-                "held values have no scope: all regions have all of them",
+                "a replicated namespace cannot have a scope: every region stores all its values",
             );
         }
         let Self { links, gateway, carries, .. } = self;
         if links.value.is_empty() {
-            let alone = "no link with another region: add --link REGION or --link REGION=HOST:PORT";
+            let alone = "a gateway requires a link: add --link REGION or --link REGION=HOST:PORT";
             return match (&gateway.value, carries.value.is_empty()) {
                 (Some(_), _) => missing(&gateway.origin, alone),
                 (None, false) => missing(&carries.origin, alone),
@@ -197,28 +205,28 @@ impl AgentConfig {
             };
         }
         if !has_region {
-            return missing(&links.origin, "this peer names no region: add --region");
+            return missing(&links.origin, "links require a region for this peer: add --region");
         }
         let own = self.region.value.as_str();
         let is_own = |link: &String| link.split('=').next() == Some(own);
         if links.value.iter().any(is_own) {
-            return missing(&links.origin, "a link with this peer's own region");
+            return missing(&links.origin, "cannot link to this peer's own region");
         }
         if gateway.value.is_none() && links.value.iter().all(|link| !link.contains('=')) {
-            let never = "nobody connects: add an address (REGION=HOST:PORT), or --gateway";
+            let never = "no link can connect: add an address (REGION=HOST:PORT) or --gateway";
             return missing(&links.origin, never);
         }
         if !self.separate_regions.value {
             return missing(
                 &links.origin,
-                "links are between meshes: add --separate-regions, at all peers",
+                "links require one mesh per region: add --separate-regions on every peer",
             );
         }
         if carries.value.is_empty() {
-            return missing(&links.origin, "nothing to carry: add --carry NAMESPACE");
+            return missing(&links.origin, "no namespace to forward: add --carry NAMESPACE");
         }
         if self.link_key.value == SecretConfig::None && self.keys.value == SecretConfig::None {
-            return missing(&links.origin, "links need a key: add --link-key-file");
+            return missing(&links.origin, "links require a key: add --link-key-file");
         }
         Ok(())
     }
@@ -230,7 +238,7 @@ impl AgentConfig {
             }
             return Err(ConfigError::BadValue {
                 origin: self.multicast_interfaces.origin.clone(),
-                problem: "an interface for multicast, but no group: add --multicast GROUP:PORT"
+                problem: "a multicast interface requires a group: add --multicast GROUP:PORT"
                     .to_owned(),
             });
         };
@@ -238,7 +246,7 @@ impl AgentConfig {
             return Err(ConfigError::BadValue {
                 origin: self.multicast.origin.clone(),
                 problem: format!(
-                    "group {group} and bind address {} are not of one IP version",
+                    "multicast group {group} and bind address {} must use the same IP version",
                     self.bind.value
                 ),
             });
@@ -260,7 +268,7 @@ fn multicast(text: &str) -> Result<MulticastConfig, String> {
 
 fn interface(text: &str) -> Result<String, String> {
     if text.trim().is_empty() {
-        return Err("an interface needs a name or an address".to_owned());
+        return Err("a multicast interface must be a name or an IP address".to_owned());
     }
     Ok(text.to_owned())
 }
@@ -268,7 +276,7 @@ fn interface(text: &str) -> Result<String, String> {
 fn horizon(text: &str) -> Result<HorizonPolicy, String> {
     let known = [HorizonPolicy::Available, HorizonPolicy::Strict];
     let found = known.into_iter().find(|policy| policy.word() == text);
-    found.ok_or_else(|| format!("{text:?} is no policy: available or strict"))
+    found.ok_or_else(|| format!("{text:?} is not a horizon policy: use available or strict"))
 }
 
 fn namespace(text: &str) -> Result<String, String> {
@@ -284,12 +292,12 @@ fn link(text: &str) -> Result<String, String> {
     let (region, addr) =
         text.split_once('=').map_or((text, None), |(region, addr)| (region, Some(addr)));
     if label(region)?.as_str().is_empty() {
-        return Err(format!("{text:?} names no region: REGION or REGION=HOST:PORT"));
+        return Err(format!("link {text:?} has no region: use REGION or REGION=HOST:PORT"));
     }
     let port =
         addr.map(|addr| addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()));
     if port == Some(None) {
-        return Err(format!("{text:?} has no port: REGION=HOST:PORT"));
+        return Err(format!("link {text:?} has no valid port: use REGION=HOST:PORT"));
     }
     Ok(text.to_owned())
 }
@@ -372,8 +380,8 @@ impl Resolver<'_> {
             }
             Some(Sourced { origin, .. }) => {
                 let problem = format!(
-                    "a secret does not belong here: name a file that only this peer can read \
-                     with {file}"
+                    "secrets cannot be set in the configuration file: put it in a private file \
+                     and set {file}"
                 );
                 return Err(ConfigError::BadValue { origin: origin.clone(), problem });
             }
@@ -383,7 +391,7 @@ impl Resolver<'_> {
         match given {
             Some(given) if named.value != SecretConfig::None => Err(ConfigError::BadValue {
                 origin: given.origin,
-                problem: format!("{} names a file for the same: take one of them", named.origin),
+                problem: format!("conflicts with {}: set only one of them", named.origin),
             }),
             Some(given) => Ok(given),
             None => Ok(named),

@@ -1,4 +1,4 @@
-//! Durations as people write them: `500ms`, `5s`, `2m`, `3h`, `1d`, or bare seconds.
+//! Duration parser. Accepts `500ms`, `5s`, `2m`, `3h`, `1d`, or a plain number of seconds.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         Ok(seconds) if (0.0..=SECONDS_MAX).contains(&seconds) => {
             Ok(Duration::from_secs_f64(seconds))
         }
-        _ => Err("write a duration such as 500ms, 5s, 2m, 3h or 1d; a year at most".to_owned()),
+        _ => Err("expected a duration such as 500ms, 5s, 2m, 3h or 1d, up to 365d".to_owned()),
     }
 }
 
 /// How long to wait, which is not no time at all.
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse(text)? {
-        Duration::ZERO => Err("a timeout of zero leaves no time for an answer".to_owned()),
+        Duration::ZERO => Err("the duration must be greater than zero".to_owned()),
         timeout => Ok(timeout),
     }
 }

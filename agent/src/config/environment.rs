@@ -1,7 +1,7 @@
-//! Reads the variables of our settings into a [`Layer`].
+//! Reads `WEFT_*` environment variables into a [`Layer`].
 //!
-//! Variables that begin with `WEFT_` but name no setting are left alone: Kubernetes makes such
-//! ones up for a service that is called `weft`, and the clients have theirs.
+//! Unknown `WEFT_*` variables are ignored: Kubernetes generates them for a service named `weft`,
+//! and the client commands have variables of their own.
 
 use super::error::ConfigError;
 use super::layer::{Layer, Raw, SettingSource};
@@ -14,10 +14,17 @@ pub(super) fn read(
 ) -> Result<Layer, ConfigError> {
     let mut layer = Layer::default();
     for (variable, text) in variables {
-        let setting = Setting::ALL.into_iter().find(|setting| setting.variable() == variable);
+        let setting = Setting::from_variable(&variable);
         let Some(setting) = setting.filter(|_| !text.trim().is_empty()) else { continue };
         let text = text.trim();
         let origin = SettingSource::Environment(variable);
+        if let Some(alias) = setting.alias_variable()
+            && layer.get(setting).is_some_and(|earlier| earlier.origin != origin)
+        {
+            let primary = setting.variable();
+            let problem = format!("{primary} and {alias} are the same setting: unset {alias}");
+            return Err(ConfigError::BadValue { origin, problem });
+        }
         let raw = match setting.shape() {
             Shape::Text => Raw::Text(text.to_owned()),
             Shape::List => Raw::List(listed(text)),

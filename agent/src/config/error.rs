@@ -1,4 +1,4 @@
-//! What can be wrong with a configuration. Every message is one line and begins with the place.
+//! Configuration errors. Each message is one line that starts with the file, variable or flag.
 
 use super::layer::SettingSource;
 use super::setting::Setting;

@@ -1,6 +1,6 @@
-//! Reads a TOML file into a [`Layer`], with the line of every value.
+//! Reads a TOML file into a [`Layer`], recording the line number of each value.
 //!
-//! The keys stand at the top level, without a table around them: the file configures one agent.
+//! All keys are at the top level, because a file configures exactly one agent.
 
 use std::path::Path;
 
@@ -46,6 +46,13 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
             return Err(ConfigError::UnknownKey { path, line, key, hint });
         };
         let origin = SettingSource::File { path, line };
+        // TOML rejects duplicate keys, so an earlier value can only come from the other spelling.
+        if let Some(alias) = setting.alias()
+            && layer.get(setting).is_some()
+        {
+            let problem = format!("{setting} and {alias} are the same setting: remove {alias}");
+            return Err(ConfigError::BadValue { origin, problem });
+        }
         let raw = shaped(setting, value, &origin)?;
         layer.set(setting, raw, origin);
     }

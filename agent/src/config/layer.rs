@@ -1,4 +1,4 @@
-//! One source's settings, unchecked, each with the place it came from.
+//! Configuration layer: the unvalidated settings from one source, each with its origin.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,13 +1,12 @@
-//! What an agent is told to do, and who told it.
+//! Layered agent configuration.
 //!
-//! In: flags (as given, not yet understood), environment variables named `WEFT_*`, and a TOML
-//! file. Out: one [`AgentConfig`] in which every value knows its `SettingSource`. Flags win over
-//! environment, environment over file, file over defaults; values are checked the same way
-//! wherever they come from, so a mistake reads the same and exits the same.
+//! [`load`] merges flags, `WEFT_*` environment variables, a TOML file and the defaults, in that
+//! order of precedence, into an [`AgentConfig`] that records the origin of each value. Validation
+//! runs after the merge, so a mistake gives the same message and exit code from any source.
 //!
-//! This module reads one file, the files of secrets that it names, and the environment it is handed. It opens no socket and resolves
-//! no name: what only the machine can tell (a port in use, an unknown interface) is reported when
-//! the agent starts.
+//! This module reads only the configuration file, the secret files it names, and the environment
+//! passed in. It opens no sockets and resolves no names, so host-specific problems (a port in use,
+//! an unknown interface) are reported when the agent starts.
 
 mod agent;
 pub(crate) mod duration;

@@ -1,4 +1,4 @@
-//! "Did you mean": the known key closest to a mistyped one.
+//! "Did you mean" suggestions for unknown keys, by edit distance.
 
 use super::setting::Setting;
 
@@ -11,7 +11,9 @@ pub(super) fn hint(key: &str) -> String {
     // Underscores are the commonest slip; they don't count as an edit.
     let typed = key.to_ascii_lowercase().replace('_', "-");
     let known = || Setting::ALL.into_iter().filter(|setting| !setting.is_secret());
-    let nearest = known().map(|s| (edits(&typed, s.key()), s)).min();
+    let distance =
+        |s: Setting| if s.alias() == Some(typed.as_str()) { 0 } else { edits(&typed, s.key()) };
+    let nearest = known().map(|s| (distance(s), s)).min();
     match nearest {
         Some((distance, setting)) if distance <= EDITS_MAX.min(setting.key().len() / 2) => {
             format!("did you mean \"{setting}\"?")
@@ -52,6 +54,7 @@ mod tests {
     fn close_keys_are_suggested_and_far_ones_are_not() {
         assert_eq!(hint("seeds"), "did you mean \"seed\"?");
         assert_eq!(hint("log_format"), "did you mean \"log-format\"?");
+        assert_eq!(hint("held_dir"), "did you mean \"replicated-dir\"?");
         assert_eq!(hint("Bnd"), "did you mean \"bind\"?");
         assert!(hint("quorum").starts_with("known keys: cluster, name,"), "{}", hint("quorum"));
         assert!(!hint("quorum").contains(" key,"), "{}", hint("quorum"));

@@ -1,4 +1,4 @@
-//! Writes a configuration as a TOML file that would give it again.
+//! Renders the effective configuration as TOML that can be loaded again.
 
 use std::fmt::Write as _;
 
@@ -41,7 +41,7 @@ fn shown(config: &AgentConfig, setting: Setting) -> (Shown, &SettingSource) {
         Setting::Cluster => (text(config.cluster.value.as_str()), &config.cluster.origin),
         Setting::Name => match &config.name.value {
             NameConfig::Given(name) => (text(name.as_str()), &config.name.origin),
-            NameConfig::FromHost => (Shown::WorkedOut("from the host's name"), &config.name.origin),
+            NameConfig::FromHost => (Shown::WorkedOut("from the hostname"), &config.name.origin),
         },
         Setting::Region => (text(config.region.value.as_str()), &config.region.origin),
         Setting::Zone => (text(config.zone.value.as_str()), &config.zone.origin),
@@ -65,13 +65,14 @@ fn shown(config: &AgentConfig, setting: Setting) -> (Shown, &SettingSource) {
         Setting::KeyFile => file_of(&config.keys),
         Setting::Insecure => (switch(config.insecure.value), &config.insecure.origin),
         Setting::Horizon => (text(config.horizon.value.word()), &config.horizon.origin),
-        Setting::Held => (list(&config.held.value), &config.held.origin),
-        Setting::HeldDir => match &config.held_dir.value {
-            Some(path) => (text(&path.to_string_lossy()), &config.held_dir.origin),
-            None => (Shown::WorkedOut("none"), &config.held_dir.origin),
+        Setting::Replicated => (list(&config.replicated.value), &config.replicated.origin),
+        Setting::ReplicatedDir => match &config.replicated_dir.value {
+            Some(path) => (text(&path.to_string_lossy()), &config.replicated_dir.origin),
+            None => (Shown::WorkedOut("none"), &config.replicated_dir.origin),
         },
-        Setting::HeldLimit => {
-            (text(&format!("{}MiB", config.held_limit.value)), &config.held_limit.origin)
+        Setting::ReplicatedLimit => {
+            let limit = &config.replicated_limit;
+            (text(&format!("{}MiB", limit.value)), &limit.origin)
         }
         Setting::Gateway => match config.gateway.value {
             Some(addr) => (text(&addr.to_string()), &config.gateway.origin),
@@ -107,8 +108,8 @@ fn shown(config: &AgentConfig, setting: Setting) -> (Shown, &SettingSource) {
 /// Whether a secret is given; never the secret.
 fn given(secret: &Sourced<SecretConfig>) -> (Shown, &SettingSource) {
     let how = match &secret.value {
-        SecretConfig::Given(_) => "given, not shown",
-        SecretConfig::File(_) => "in its file",
+        SecretConfig::Given(_) => "set, not shown",
+        SecretConfig::File(_) => "read from a file",
         SecretConfig::None => "none",
     };
     (Shown::WorkedOut(how), &secret.origin)

@@ -1,7 +1,7 @@
-//! Secrets: keys of the mesh, tokens of the admin interface; given, or in files.
+//! Loads encryption keys and bearer tokens from the environment or from files.
 //!
-//! A file that others may read is refused, as is one that others may write. What is wrong with a
-//! line is said by its number; its text is never shown.
+//! A secret file is rejected if it is group-writable or accessible to other users. Errors give the
+//! line number and never the contents.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,11 +31,11 @@ impl Secret {
     /// Reads text of at most so many bytes; more is refused, not cut.
     pub(crate) fn read(from: impl Read, bytes_max: u64) -> Result<Self, String> {
         // Room for all of it at once, so that no copy is left behind by growing.
-        let room = usize::try_from(bytes_max).map_err(|_| "too much to read".to_owned())?;
+        let room = usize::try_from(bytes_max).map_err(|_| "size limit is too large".to_owned())?;
         let mut text = Zeroizing::new(String::with_capacity(room + 2));
         let read = from.take(bytes_max + 1).read_to_string(&mut text);
-        if read.map_err(|error| format!("cannot read it: {error}"))? > room {
-            return Err(format!("more than {bytes_max} bytes"));
+        if read.map_err(|error| format!("cannot read: {error}"))? > room {
+            return Err(format!("exceeds the limit of {bytes_max} bytes"));
         }
         Ok(Self(text))
     }
@@ -102,12 +102,12 @@ pub(crate) fn parse_keys(text: &str) -> Result<Vec<Key>, String> {
         let line = line.split('#').next().unwrap_or_default().trim();
         if !line.is_empty() {
             keys.push(line.parse().map_err(|error| {
-                format!("line {}: {error}; `weft keys new` makes one", number + 1)
+                format!("line {}: {error}; generate a key with `weft keys new`", number + 1)
             })?);
         }
     }
     if keys.is_empty() {
-        return Err("there is no key in it".to_owned());
+        return Err("contains no key; generate one with `weft keys new`".to_owned());
     }
     Ok(keys)
 }
@@ -134,14 +134,14 @@ impl LinkKeys {
                 None => (None, line),
             };
             let key = key.parse().map_err(|error| {
-                format!("line {}: {error}; `weft keys new` makes one", number + 1)
+                format!("line {}: {error}; generate a key with `weft keys new`", number + 1)
             })?;
             let before = match region {
                 Some(region) => keys.by_region.insert(region, key),
                 None => keys.usual.replace(key),
             };
             if before.is_some() {
-                return Err(format!("line {}: there is one for the same links before", number + 1));
+                return Err(format!("line {}: duplicate key entry for the same links", number + 1));
             }
         }
         Ok(keys)
@@ -161,7 +161,7 @@ pub(crate) fn read_link_keys(
     let keys = read.unwrap_or_else(|| LinkKeys { usual: of_mesh.cloned(), ..LinkKeys::default() });
     let regions = config.links.value.iter().map(|link| link.split('=').next().unwrap_or_default());
     if let Some(region) = regions.into_iter().find(|region| keys.of(region).is_none()) {
-        let problem = format!("there is no key for the link with {region:?}");
+        let problem = format!("no key for the link to {region:?}: add one to the link key file");
         return Err(ConfigError::BadValue { origin: config.link_key.origin.clone(), problem });
     }
     Ok(keys)
@@ -169,16 +169,16 @@ pub(crate) fn read_link_keys(
 
 /// The text of a file that only its owner, and perhaps a group, may read.
 pub(crate) fn read_secret(path: &Path) -> Result<Secret, String> {
-    let file = weft::file::open(path).map_err(|error| format!("cannot read it: {error}"))?;
+    let file = weft::file::open(path).map_err(|error| format!("cannot read: {error}"))?;
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt as _;
-        let metadata = file.metadata().map_err(|error| format!("cannot read it: {error}"))?;
+        let metadata = file.metadata().map_err(|error| format!("cannot read: {error}"))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o027 != 0 {
             return Err(format!(
-                "others may read or write it (mode {mode:03o}): chmod 600 it, and change the keys \
-                 if anybody did"
+                "accessible to other users (mode {mode:03o}): run chmod 600 on it, and replace the \
+                 secret if it may have been exposed"
             ));
         }
     }
@@ -195,7 +195,7 @@ mod tests {
         let text = format!("# the mesh\n{a} # since May\n\n  {b}\n");
         let keys = parse_keys(&text).expect("two keys");
         assert_eq!(keys, [a.parse().expect("a key"), b.parse().expect("a key")]);
-        assert_eq!(parse_keys("# none\n"), Err("there is no key in it".to_owned()));
+        assert!(parse_keys("# none\n").expect_err("empty").starts_with("contains no key"));
         let secret = format!("{a}\n{b}x\n");
         let error = parse_keys(&secret).expect_err("too long");
         assert!(error.starts_with("line 2: ") && !error.contains("02"), "{error}");
@@ -215,7 +215,8 @@ mod tests {
     #[test]
     fn more_than_fits_is_refused_and_not_cut() {
         assert_eq!(Secret::read(&b"1234"[..], 4), Ok(Secret::new("1234")));
-        assert_eq!(Secret::read(&b"12345"[..], 4), Err("more than 4 bytes".to_owned()));
+        let error = Secret::read(&b"12345"[..], 4).expect_err("too long");
+        assert_eq!(error, "exceeds the limit of 4 bytes");
     }
 
     #[cfg(unix)]

@@ -1,5 +1,4 @@
-//! The table of settings: one line each, from which flags, environment variables and file keys
-//! take their names.
+//! The list of settings, from which flags, environment variables and file keys get their names.
 
 use std::fmt;
 
@@ -22,9 +21,6 @@ pub(crate) enum Setting {
     Carry,
     Cluster,
     Gateway,
-    Held,
-    HeldDir,
-    HeldLimit,
     Horizon,
     Http,
     HttpInsecure,
@@ -42,6 +38,9 @@ pub(crate) enum Setting {
     MulticastInterface,
     Name,
     Region,
+    Replicated,
+    ReplicatedDir,
+    ReplicatedLimit,
     Scope,
     Seed,
     SeparateRegions,
@@ -66,9 +65,9 @@ impl Setting {
         Self::KeyFile,
         Self::Insecure,
         Self::Horizon,
-        Self::Held,
-        Self::HeldDir,
-        Self::HeldLimit,
+        Self::Replicated,
+        Self::ReplicatedDir,
+        Self::ReplicatedLimit,
         Self::Gateway,
         Self::Link,
         Self::Carry,
@@ -92,9 +91,6 @@ impl Setting {
             Self::Carry => "carry",
             Self::Cluster => "cluster",
             Self::Gateway => "gateway",
-            Self::Held => "held",
-            Self::HeldDir => "held-dir",
-            Self::HeldLimit => "held-limit",
             Self::Horizon => "horizon",
             Self::Http => "http",
             Self::HttpInsecure => "http-insecure",
@@ -112,11 +108,24 @@ impl Setting {
             Self::MulticastInterface => "multicast-interface",
             Self::Name => "name",
             Self::Region => "region",
+            Self::Replicated => "replicated",
+            Self::ReplicatedDir => "replicated-dir",
+            Self::ReplicatedLimit => "replicated-limit",
             Self::Scope => "scope",
             Self::Seed => "seed",
             Self::SeparateRegions => "separate-regions",
             Self::SourceLag => "source-lag",
             Self::Zone => "zone",
+        }
+    }
+
+    /// An alternative spelling of the key, accepted in files and the environment.
+    pub(super) const fn alias(self) -> Option<&'static str> {
+        match self {
+            Self::Replicated => Some("held"),
+            Self::ReplicatedDir => Some("held-dir"),
+            Self::ReplicatedLimit => Some("held-limit"),
+            _ => None,
         }
     }
 
@@ -129,7 +138,7 @@ impl Setting {
         match self {
             Self::Seed
             | Self::MulticastInterface
-            | Self::Held
+            | Self::Replicated
             | Self::Link
             | Self::Carry
             | Self::Scope => Shape::List,
@@ -140,12 +149,29 @@ impl Setting {
 
     /// The environment variable: `WEFT_` and the key in capitals.
     pub(crate) fn variable(self) -> String {
-        format!("WEFT_{}", self.key().to_ascii_uppercase().replace('-', "_"))
+        variable_name(self.key())
     }
 
-    pub(crate) fn from_key(key: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|setting| setting.key() == key)
+    /// The environment variable for [`alias`](Self::alias).
+    pub(super) fn alias_variable(self) -> Option<String> {
+        self.alias().map(variable_name)
     }
+
+    /// Looks a setting up by its key or alias.
+    pub(crate) fn from_key(key: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|setting| setting.key() == key || setting.alias() == Some(key))
+    }
+
+    /// Looks a setting up by the environment variable for its key or alias.
+    pub(super) fn from_variable(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|setting| {
+            setting.variable() == name || setting.alias_variable().as_deref() == Some(name)
+        })
+    }
+}
+
+fn variable_name(key: &str) -> String {
+    format!("WEFT_{}", key.to_ascii_uppercase().replace('-', "_"))
 }
 
 impl fmt::Display for Setting {

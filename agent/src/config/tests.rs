@@ -1,4 +1,4 @@
-//! Who wins, what is refused, and in which words.
+//! Tests of configuration precedence, validation and error messages.
 
 use std::io::Write as _;
 
@@ -71,40 +71,40 @@ fn file_mistakes_name_file_line_and_key() {
         ("insecure = \"yes\"", "weft.toml:1: insecure must be true or false, not a string"),
         (
             "bind = \"localhost:1\"",
-            "weft.toml:1: \"localhost:1\" is not an address: write IP:PORT, such as \
+            "weft.toml:1: \"localhost:1\" is not an address: use IP:PORT, such as \
              127.0.0.1:7946 or [::1]:7946",
         ),
         (
-            "seed = [\"peer\"]",
-            "weft.toml:1: seed \"peer\" is not valid: the port is missing; a seed is \"ip:port\", \
-             \"[ipv6]:port\", \"host:port\" or \"file:PATH\"",
-        ),
-        (
             "advertise = \"0.0.0.0:7946\"",
-            "weft.toml:1: other peers cannot send to 0.0.0.0:7946: give this host's own IP and port",
+            "weft.toml:1: other peers cannot send to 0.0.0.0:7946: use this host's own IP and port",
         ),
         (
             "bind = \"0.0.0.0:7946\"",
             "weft.toml:1: 0.0.0.0:7946 is not a loopback address and packets are not encrypted: \
-             give a key (--key-file), or add --insecure (insecure = true) if the network is trusted",
+             set a key (--key-file), or add --insecure (insecure = true) if the network is trusted",
         ),
         (
             "multicast = \"10.0.0.1:7946\"",
-            "weft.toml:1: 10.0.0.1:7946 is not a multicast group and port: IPv4 groups lie in \
-             239.0.0.0/8 for private use",
+            "weft.toml:1: 10.0.0.1:7946 is not a multicast group and port: for IPv4, use a group \
+             in 239.0.0.0/8",
         ),
         (
             "multicast-interface = [\"eth0\"]",
-            "weft.toml:1: an interface for multicast, but no group: add --multicast GROUP:PORT",
-        ),
-        ("log-format = \"xml\"", "weft.toml:1: \"xml\" is not a log format: text or json"),
-        (
-            "log = \"loud=\"",
-            "weft.toml:1: \"loud=\" is not a log filter: write a level (error, warn, info, debug, trace) or TARGET=LEVEL,...",
+            "weft.toml:1: a multicast interface requires a group: add --multicast GROUP:PORT",
         ),
     ];
     for (text, expected) in cases {
         assert_eq!(refusal(text), expected);
+    }
+    // The modules that parse these values word the rest of the message.
+    for (text, parts) in [
+        ("seed = [\"peer\"]", ["\"peer\"", "port"]),
+        ("log-format = \"xml\"", ["\"xml\"", "json"]),
+        ("log = \"loud=\"", ["\"loud=\"", "TARGET=LEVEL"]),
+    ] {
+        let message = refusal(text);
+        assert!(message.starts_with("weft.toml:1: "), "{message}");
+        assert!(parts.iter().all(|part| message.contains(part)), "{message}");
     }
 }
 
@@ -132,7 +132,7 @@ fn bad_flags_and_variables_are_named_by_their_source() {
     let error = load(&flag(Setting::Bind, "x"), env(&[]), None).expect_err("bad");
     assert!(error.to_string().starts_with("--bind: \"x\" is not an address"), "{error}");
     let error = load(&Layer::default(), env(&[("WEFT_INSECURE", "maybe")]), None).expect_err("bad");
-    assert_eq!(error.to_string(), "WEFT_INSECURE: \"maybe\" is neither true nor false");
+    assert_eq!(error.to_string(), "WEFT_INSECURE: \"maybe\" is not a boolean: use true or false");
 }
 
 #[test]
@@ -144,13 +144,13 @@ fn secrets_come_from_the_environment_or_a_file_and_are_not_shown() {
     let config = load(&Layer::default(), vars.clone(), None).expect("a key allows the address");
     assert_eq!(read_keys(&config).expect("valid").len(), 1);
     let shown = format!("{config:?} {}", print(&config, true));
-    assert!(!shown.contains("0b0b") && shown.contains("given, not shown"), "{shown}");
+    assert!(!shown.contains("0b0b") && shown.contains("set, not shown"), "{shown}");
     let both = load(&flag(Setting::KeyFile, "/k"), vars, None).expect_err("one of them");
-    assert!(both.to_string().starts_with("WEFT_KEY: --key-file names a file"), "{both}");
+    assert!(both.to_string().starts_with("WEFT_KEY: conflicts with --key-file"), "{both}");
     let bad = load(&Layer::default(), env(&[("WEFT_KEY", "0b0b")]), None).expect("read later");
     let error = read_keys(&bad).expect_err("too short").to_string();
     assert!(
-        error.starts_with("WEFT_KEY: line 1: a key is 64") && !error.contains("0b0b"),
+        error.starts_with("WEFT_KEY: line 1: ") && error.contains("64") && !error.contains("0b0b"),
         "{error}"
     );
     let vars = env(&[("WEFT_HTTP_TOKEN", "0123456789abcdef"), ("WEFT_HTTP", "0.0.0.0:7980")]);
@@ -214,7 +214,7 @@ fn print_shows_who_set_what() {
         print(&config, true),
         "\
 cluster = \"weft\"                         # default
-# name: from the host's name             # default
+# name: from the hostname                # default
 region = \"eu\"                            # --region
 zone = \"\"                                # default
 separate-regions = false                 # default
@@ -227,9 +227,9 @@ multicast-interface = []                 # default
 # key-file: none                         # default
 insecure = true                          # --insecure
 horizon = \"available\"                    # default
-held = []                                # default
-# held-dir: none                         # default
-held-limit = \"256MiB\"                    # default
+replicated = []                          # default
+# replicated-dir: none                   # default
+replicated-limit = \"256MiB\"              # default
 # gateway: none                          # default
 link = []                                # default
 carry = []                               # default
@@ -252,14 +252,65 @@ fn every_setting_has_its_own_key_and_variable() {
     for setting in Setting::ALL {
         assert_eq!(Setting::from_key(setting.key()), Some(setting));
         assert!(setting.variable().starts_with("WEFT_"));
+        assert_eq!(Setting::from_variable(&setting.variable()), Some(setting));
+    }
+}
+
+#[test]
+fn alias_keys_and_variables_set_the_replicated_settings() {
+    let printed = |layer: Layer| print(&AgentConfig::resolve(&[&layer]).expect("valid"), false);
+    let text =
+        "replicated = [\"a\", \"b\"]\nreplicated-dir = \"/d\"\nreplicated-limit = \"2MiB\"\n";
+    for text in [text.to_owned(), text.replace("replicated", "held")] {
+        let shown = printed(file::parse("f", &text).expect("valid"));
+        assert!(shown.contains(&text.replace("held", "replicated")), "{shown}");
+        assert_eq!(printed(file::parse("f", &shown).expect("valid")), shown);
+    }
+    for prefix in ["WEFT_REPLICATED", "WEFT_HELD"] {
+        let vars = [("", "a,b"), ("_DIR", "/d"), ("_LIMIT", "2MiB")]
+            .map(|(suffix, value)| (format!("{prefix}{suffix}"), value.to_owned()));
+        let shown = printed(environment::read(vars).expect("valid"));
+        assert!(shown.contains(text), "{shown}");
+    }
+}
+
+#[test]
+fn alias_has_the_precedence_of_its_source() {
+    for (key, variable) in
+        [("replicated-limit", "WEFT_HELD_LIMIT"), ("held-limit", "WEFT_REPLICATED_LIMIT")]
+    {
+        let file = file::parse("f", &format!("{key} = \"1MiB\"")).expect("valid");
+        let vars = environment::read(env(&[(variable, "2MiB")])).expect("valid");
+        let limit = AgentConfig::resolve(&[&vars, &file]).expect("valid").replicated_limit;
+        assert_eq!((limit.value, limit.origin.to_string()), (2, variable.to_owned()));
+        let flags = flag(Setting::ReplicatedLimit, "3MiB");
+        let config = load(&flags, env(&[(variable, "2MiB")]), None).expect("valid");
+        assert_eq!(config.replicated_limit.value, 3);
+    }
+}
+
+#[test]
+fn alias_and_primary_name_conflict_in_one_source() {
+    for text in ["held = []\nreplicated = []", "replicated = []\nheld = []"] {
+        let expected = "weft.toml:2: replicated and held are the same setting: remove held";
+        assert_eq!(refusal(text), expected);
+    }
+    let (primary, alias) = ("WEFT_REPLICATED_DIR", "WEFT_HELD_DIR");
+    for (first, second) in [(primary, alias), (alias, primary)] {
+        let error = environment::read(env(&[(first, "/a"), (second, "/b")])).expect_err("both");
+        let expected =
+            format!("{second}: {primary} and {alias} are the same setting: unset {alias}");
+        assert_eq!(error.to_string(), expected);
+        // An empty variable counts as unset.
+        assert!(environment::read(env(&[(first, "/a"), (second, "")])).is_ok());
     }
 }
 
 #[test]
 fn sizes_have_a_unit_and_a_range() {
     let limit = |text: &str| {
-        let layer = file::parse("f", &format!("held-limit = \"{text}\"")).expect("valid");
-        AgentConfig::resolve(&[&layer]).map(|config| config.held_limit.value)
+        let layer = file::parse("f", &format!("replicated-limit = \"{text}\"")).expect("valid");
+        AgentConfig::resolve(&[&layer]).map(|config| config.replicated_limit.value)
     };
     assert_eq!(limit("512MiB").ok(), Some(512));
     assert_eq!(limit("2 GiB").ok(), Some(2_048));

@@ -1,5 +1,4 @@
-//! From text to meaning, one function per kind of value. An error is the rest of a sentence that
-//! begins with the place.
+//! Parsers for setting values. The caller prefixes each error with the origin of the value.
 
 use std::net::SocketAddr;
 
@@ -11,7 +10,7 @@ const SIZE_MIB_MAX: u32 = 1 << 20;
 /// `ip:port`; port 0 asks the system for a free one.
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
-        format!("\"{text}\" is not an address: write IP:PORT, such as 127.0.0.1:7946 or [::1]:7946")
+        format!("\"{text}\" is not an address: use IP:PORT, such as 127.0.0.1:7946 or [::1]:7946")
     })
 }
 
@@ -19,7 +18,7 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
 pub(super) fn reachable(text: &str) -> Result<SocketAddr, String> {
     let addr = address(text)?;
     if addr.ip().is_unspecified() || addr.ip().is_multicast() || addr.port() == 0 {
-        return Err(format!("other peers cannot send to {addr}: give this host's own IP and port"));
+        return Err(format!("other peers cannot send to {addr}: use this host's own IP and port"));
     }
     Ok(addr)
 }
@@ -29,7 +28,7 @@ pub(super) fn group(text: &str) -> Result<SocketAddr, String> {
     let addr = address(text)?;
     if !addr.ip().is_multicast() || addr.port() == 0 {
         return Err(format!(
-            "{addr} is not a multicast group and port: IPv4 groups lie in 239.0.0.0/8 for private use"
+            "{addr} is not a multicast group and port: for IPv4, use a group in 239.0.0.0/8"
         ));
     }
     Ok(addr)
@@ -45,7 +44,7 @@ pub(super) fn switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("\"{text}\" is neither true nor false")),
+        _ => Err(format!("\"{text}\" is not a boolean: use true or false")),
     }
 }
 
@@ -58,6 +57,6 @@ pub(super) fn mebibytes(text: &str) -> Result<u32, String> {
         _ => None,
     };
     size.filter(|size| (1..=SIZE_MIB_MAX).contains(size)).ok_or_else(|| {
-        format!("\"{text}\" is not a size: write 1MiB to 1024GiB, such as 512MiB or 2GiB")
+        format!("\"{text}\" is not a valid size: use 1MiB to 1024GiB, such as 512MiB or 2GiB")
     })
 }

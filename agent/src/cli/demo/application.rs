@@ -1,8 +1,7 @@
-//! The part of a peer that is not the mesh: an application with a cache and a database.
+//! The demo workload: a cache-aside application that runs in each peer.
 //!
-//! It reads keys through the cache, loading what is not there from the [`Store`]; now and then it
-//! changes a key in the store, invalidates it, and notes in a journal that the call returned.
-//! In: the rate, the keys, the stop flag. Out: the journal and the number of records published.
+//! It reads keys through the cache and loads misses from the [`Store`]. At the configured rate it
+//! writes a key to the store, publishes the invalidation, and journals that the call returned.
 
 use std::io;
 use std::sync::Arc;

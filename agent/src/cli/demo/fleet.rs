@@ -1,9 +1,8 @@
-//! The demo's processes: starts them, speaks with them, reads their journals, leaves none behind.
+//! Supervisor of the demo's child processes.
 //!
-//! In: a peer's reports (one thread per peer reads its stdout) and its two journals. Out: the
-//! [`Ledger`], fed with every entry, and the latest [`Report`] of each peer. A peer ends when its
-//! stdin ends, so it can't survive this process however that dies; and dropping a [`Fleet`], also
-//! in a panic, kills each by its own handle.
+//! Starts the peers, keeps the latest [`Report`] of each (one thread per peer reads its stdout),
+//! and feeds their journals into the [`Ledger`]. A peer exits when its stdin closes, so it cannot
+//! outlive the parent. Dropping a [`Fleet`], including during a panic, kills every child.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
@@ -136,7 +135,7 @@ impl Fleet {
         args.life = number;
         args.dir.clone_from(&files.0);
         let log = fs::File::create_new(files.log(number))?;
-        let program = std::env::current_exe().context("cannot find this program's own file")?;
+        let program = std::env::current_exe().context("cannot locate the weft executable")?;
         let mut child = Command::new(program)
             .args(command_line(&args))
             .stdin(Stdio::piped())
@@ -231,7 +230,11 @@ impl Fleet {
                 None => {
                     let status = process.child.wait()?;
                     let log = fs::read_to_string(files.log(number)).unwrap_or_default();
-                    return Err(anyhow!("{} ended ({status}): {}", process.name, last_words(&log)));
+                    return Err(anyhow!(
+                        "{} exited ({status}): {}",
+                        process.name,
+                        last_words(&log)
+                    ));
                 }
             }
         }
@@ -304,7 +307,7 @@ fn command_line(args: &PeerArgs) -> Vec<String> {
 fn last_words(log: &str) -> String {
     let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
     match lines.len() {
-        0 => "it said nothing".into(),
+        0 => "no output".into(),
         count => lines[count.saturating_sub(LOG_SHOWN_LINES)..].join("; "),
     }
 }
@@ -346,7 +349,7 @@ mod tests {
 
     #[test]
     fn last_words_are_the_last_lines() {
-        assert_eq!(last_words(""), "it said nothing");
+        assert_eq!(last_words(""), "no output");
         assert_eq!(last_words("1\n2\n\n3\n4\n5\n6\n"), "2; 3; 4; 5; 6");
     }
 

@@ -1,8 +1,8 @@
-//! Which keys the demo writes and reads: a Zipf stream, or the keys of a recorded trace.
+//! Key sources for the demo workload: a Zipf distribution or a recorded trace.
 //!
-//! A trace is a file of little-endian 32-bit numbers, one per access; `.zst` files go through the
-//! `zstd` command. Only its pattern matters: the keys are renumbered densely in the order in which
-//! they first appear, which keeps every repetition, distance and frequency as it was.
+//! A trace is a file of little-endian 32-bit integers, one per access; `.zst` files are piped
+//! through the `zstd` command. Keys are renumbered densely in order of first appearance, which
+//! preserves their frequencies and reuse distances.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -74,7 +74,7 @@ impl Trace {
         let (accesses, torn) = bytes.as_chunks();
         if accesses.is_empty() || !torn.is_empty() {
             bail!(
-                "{shown} is not a trace: {} bytes are no row of 32-bit little-endian numbers",
+                "{shown} is not a trace: expected one or more 32-bit integers, found {} bytes",
                 bytes.len()
             );
         }
@@ -128,7 +128,7 @@ fn decompress(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
         .map_err(|error| match error.kind() {
             ErrorKind::NotFound => anyhow!(
                 "reading {shown} needs the zstd command, which is not installed; install it \
-                 (Debian: apt-get install zstd) or give an uncompressed trace"
+                 (Debian: apt-get install zstd) or use an uncompressed trace"
             ),
             _ => anyhow!("cannot run zstd: {error}"),
         })?;

@@ -1,10 +1,9 @@
-//! `weft demo`: a small mesh of real processes on this machine, with one of them killed, and proof
-//! that nothing got lost.
+//! `weft demo`: runs a local mesh of real processes, kills one, and checks for lost invalidations.
 //!
-//! In: [`DemoArgs`]. Out: progress on stderr; the verdict on stdout; the exit code. The parent
-//! process here starts the peers (`fleet`), follows a script (`script`) and judges by their
-//! journals ([`crate::journal`]), never by what the mesh says of itself. The peers ([`peer`]) embed
-//! the mesh like any application. Nothing is left behind: no process, no file.
+//! The parent process starts the peers (`fleet`), runs the scenario (`script`) and checks their
+//! journals ([`crate::journal`]) instead of trusting the mesh's own metrics. The peers ([`peer`])
+//! embed the mesh like any application. Progress goes to stderr and the result to stdout. All
+//! processes and files are removed on exit.
 
 mod application;
 mod fleet;
@@ -45,42 +44,53 @@ const KEYS_MAX: u64 = 10_000_000;
 /// From here on nearly every access is to one key.
 const ZIPF_MAX: f64 = 5.0;
 
-/// Arguments of `weft demo`.
+/// Run a local mesh, kill a peer, and check that no invalidations are lost.
+///
+/// Starts several processes on 127.0.0.1, each with its own cache of one shared database file. Each
+/// process reads and writes keys, and every write publishes an invalidation. Partway through, one
+/// process is killed with SIGKILL and restarted. At the end, the demo compares the invalidations
+/// published with those applied, and every cached value with the database.
+///
+/// Exits 1 if an invalidation was lost or misapplied, a cached value is stale, or the check could
+/// not be completed. Invalidations that the killed process had not yet sent are reported separately
+/// and do not fail the run.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = format!(
-    "The answer is yes when all that the mesh promises was kept, and no when something was lost, stale or
-wrong, or the mesh did not settle.
+    "Examples:
+  weft demo
+  weft demo --peers 3 --seconds 5 --rate 500
+  weft demo --output json | jq .ok
 
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct DemoArgs {
-    /// Number of peers, each a process of its own; 2 to 32
+    /// Number of peer processes; 2 to 32
     #[arg(long, default_value_t = 5, value_name = "N",
           value_parser = RangedU64ValueParser::<usize>::new().range(PEERS_MIN..=PEERS_MAX))]
     pub(super) peers: usize,
-    /// How long the peers publish, in seconds; 5 to 600
+    /// Duration of the workload in seconds; 5 to 600
     #[arg(long, default_value_t = 20, value_name = "SECONDS",
           value_parser = clap::value_parser!(u64).range(SECONDS_MIN..=SECONDS_MAX))]
     pub(super) seconds: u64,
-    /// Records that each peer publishes per second
+    /// Writes (and so invalidations) per second on each peer
     #[arg(long, default_value_t = 2_000, value_name = "N",
           value_parser = RangedU64ValueParser::<u32>::new().range(1..=RATE_MAX))]
     pub(super) rate: u32,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 100_000, value_name = "N", conflicts_with = "trace",
           value_parser = RangedU64ValueParser::<u32>::new().range(1..=KEYS_MAX))]
     pub(super) keys: u32,
-    /// Skew of the keys: the kth most popular is used in proportion to 1/k^SKEW; 0 is uniform
+    /// Zipf exponent of key popularity, from 0 (uniform) to 5
     #[arg(long, default_value_t = 0.99, value_name = "SKEW", conflicts_with = "trace",
           value_parser = skew)]
     pub(super) zipf: f64,
-    /// Take the keys from a recorded trace: little-endian 32-bit numbers, also compressed (.zst)
+    /// Replay keys from a trace of little-endian 32-bit integers, optionally compressed (.zst)
     #[arg(long, value_name = "FILE")]
     pub(super) trace: Option<PathBuf>,
-    /// How to print the verdict
+    /// Output format of the result
     #[arg(long, value_enum, default_value_t = Format::Table)]
     pub(super) output: Format,
-    /// Seed of the random keys
+    /// Random seed for key selection
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(super) seed: u64,
 }
@@ -109,8 +119,8 @@ impl DemoArgs {
 pub(super) fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     if args.records() > RECORDS_MAX {
         let refused = format!(
-            "{} peers publishing {}/s for {} s make {} records, and the demo compares at most {}; \
-             lower --rate or --seconds",
+            "{} peers at {}/s for {} s would publish {} invalidations, but the demo can check at \
+             most {}; lower --rate or --seconds",
             args.peers,
             text::count(args.rate.into()),
             args.seconds,

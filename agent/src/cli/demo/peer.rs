@@ -1,9 +1,8 @@
-//! One peer of the demo: a process that embeds the mesh as any application would.
+//! Demo child process, which embeds the mesh like any application.
 //!
-//! In: lines on stdin (`start`, `stop`, `check`, `quit`), and its end, which means that the parent
-//! is gone. Out: a `Report` per line on stdout, and the journal of what the watcher saw. A thread
-//! of its own plays the application and journals what it published: see `Application`. A peer
-//! judges nothing: that is the parent's work.
+//! It reads commands from stdin (`start`, `stop`, `check`, `quit`) and exits at end of file, which
+//! means that the parent died. It writes one `Report` per line to stdout and journals the records
+//! it applies. `Application` runs the workload on a separate thread. The parent checks the results.
 
 use std::fs;
 use std::io::{self, BufRead, Write};
@@ -245,7 +244,7 @@ impl DemoPeer {
             tokio::select! {
                 batch = watch.next() => match batch {
                     Some(batch) => self.note(&batch)?,
-                    None => return Err(anyhow!("the mesh stopped by itself")),
+                    None => return Err(anyhow!("the mesh stopped unexpectedly")),
                 },
                 _ = tick.tick() => {
                     self.look(ticks)?;
@@ -270,7 +269,7 @@ impl DemoPeer {
             }
             WatchBatch::Flushed { .. } => self.journal.flushed(),
             WatchBatch::Lagged(records) => self.journal.lagged(*records),
-            other => Err(io::Error::other(format!("not known to the journal: {other:?}"))),
+            other => Err(io::Error::other(format!("cannot journal watch event {other:?}"))),
         }
     }
 
@@ -344,7 +343,7 @@ impl DemoPeer {
         let mut line = serde_json::to_string(&self.report)?;
         line.push('\n');
         let mut stdout = io::stdout().lock();
-        stdout.write_all(line.as_bytes()).context("the parent does not read any more")?;
+        stdout.write_all(line.as_bytes()).context("cannot report to the parent process")?;
         Ok(stdout.flush()?)
     }
 }
@@ -359,7 +358,7 @@ fn listen_to_parent(files: Files, life: u64) -> Receiver<Order> {
                 Some(order) if sender.blocking_send(order).is_err() => return,
                 Some(Order::Quit) => return,
                 Some(_) => {}
-                None => eprintln!("unknown order {line:?}"),
+                None => eprintln!("unknown command {line:?}"),
             }
         }
         files.abandon(life);

@@ -1,7 +1,7 @@
-//! What the demo shows while it runs, on stderr, so that stdout carries the verdict alone.
+//! Live progress display. It writes to stderr, so stdout has only the result.
 //!
-//! On a terminal, a small table is redrawn in place below the events; elsewhere, one plain line a
-//! second. [`render`] and [`plain_line`] are pure: rows in, text out.
+//! A terminal gets a table redrawn in place below the events; anything else gets one line per
+//! second. [`render`] and [`plain_line`] are pure functions.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -12,6 +12,9 @@ use super::text::{count, nanos};
 const REDRAW: Duration = Duration::from_millis(250);
 /// Between two plain lines.
 const PLAIN: Duration = Duration::from_secs(1);
+/// Explains the columns; shown above the table.
+const LEGEND: &str =
+    "  Invalidations per peer. behind: not yet applied. p99: publish-to-apply latency.";
 
 /// What a peer is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +102,8 @@ impl Screen {
             return;
         }
         let erase = self.erase();
-        let table = render(rows, self.colour);
+        let mut table = vec![String::new(), LEGEND.to_owned()];
+        table.extend(render(rows, self.colour));
         self.lines = table.len();
         // Without wrapping (?7l) a narrow terminal cuts lines off, and the count stays right.
         show(&format!("{erase}\x1b[?7l{}\n\x1b[?7h", table.join("\n")));
@@ -156,7 +160,7 @@ pub(super) fn plain_line(rows: &[Row]) -> String {
     let behind = rows.iter().map(|row| row.behind).max().unwrap_or(0);
     let p99 = rows.iter().filter_map(|row| row.p99).max().map_or_else(|| "-".into(), nanos);
     let mut line = format!(
-        "published {}, applied {}, furthest behind {}, worst p99 {p99}",
+        "invalidations: {} published, {} applied, max backlog {}, worst p99 latency {p99}",
         count(published),
         count(applied),
         count(behind)
@@ -216,8 +220,8 @@ mod tests {
     fn the_plain_line_names_who_is_missing() {
         assert_eq!(
             plain_line(&rows()),
-            "published 25,124, applied 100,496, furthest behind 3, worst p99 1.24 ms, \
-             peer-2 killed, peer-3 joining"
+            "invalidations: 25,124 published, 100,496 applied, max backlog 3, \
+             worst p99 latency 1.24 ms, peer-2 killed, peer-3 joining"
         );
     }
 }

@@ -1,9 +1,8 @@
-//! The demo's plot: start, agree, publish, kill, restart, stop, compare.
+//! The demo scenario: start the peers, publish, kill one, restart it, stop, and compare.
 //!
-//! In: [`DemoArgs`] and the interrupt flag. Out: the [`Outcome`], and progress on the screen. All
-//! waiting has a deadline, and an interrupt ends it within a step. It judges by the ledger alone;
-//! reports of processes are used for what only they can know (where they listen, whether they have
-//! joined, whether they have stopped).
+//! Every wait has a deadline, and an interrupt ends it within one step. Delivery in the [`Outcome`]
+//! is checked against the ledger. Peer reports supply only local state, such as a peer's address
+//! and whether it has joined or stopped.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -99,7 +98,7 @@ impl Script {
             template.trace = Some(files.trace());
             template.keys = trace.keys;
         }
-        Store::create(&files.store(), template.keys).context("cannot create the store")?;
+        Store::create(&files.store(), template.keys).context("cannot create the database file")?;
         let course =
             Course { peers: args.peers, rate: args.rate, seed: args.seed, ..Course::default() };
         Ok(Self { args, interrupted, fleet, screen, template, trace_len, course })
@@ -144,11 +143,12 @@ impl Script {
     fn gather(&mut self) -> anyhow::Result<()> {
         let began = Instant::now();
         let peers = self.args.peers;
-        self.screen.say(&format!("starting {peers} peers on 127.0.0.1 ..."));
+        self.screen
+            .say(&format!("starting {peers} processes (peers), each caching one shared database"));
         self.spawn(0, Owed::Everything)?;
         let listens = |script: &mut Self| !script.fleet.processes[0].report.addr.is_empty();
         if !self.wait(LISTEN_MAX, listens)? {
-            bail!("peer-1 does not listen after {} s", LISTEN_MAX.as_secs());
+            bail!("peer-1 did not start listening within {} s", LISTEN_MAX.as_secs());
         }
         self.template.seed = Some(self.fleet.processes[0].report.addr.clone());
         for index in 1..peers {
@@ -162,20 +162,22 @@ impl Script {
                 .map(|process| format!("{} sees {}", process.name, process.report.alive))
                 .collect();
             bail!(
-                "the {peers} peers did not find one another within {} s: {}",
+                "the {peers} peers did not discover each other within {} s: {}",
                 AGREE_MAX.as_secs(),
                 seen.join(", ")
             );
         }
-        self.screen.say(&format!("members agree after {:.1} s", began.elapsed().as_secs_f64()));
+        let took = began.elapsed().as_secs_f64();
+        self.screen.say(&format!("the peers found each other on 127.0.0.1 in {took:.1} s"));
         Ok(())
     }
 
     /// Lets all publish for the planned time, kills one and brings it back.
     fn publish(&mut self, began: Instant, planned: Duration) -> anyhow::Result<()> {
         let each = count(self.args.rate.into());
-        let what = if self.trace_len > 0 { "keys of the trace" } else { "Zipf keys" };
-        self.screen.say(&format!("each publishes {each} records/s ({what}) and reads in between"));
+        let what = if self.trace_len > 0 { "keys from the trace" } else { "random keys" };
+        self.screen.say(&format!("each peer reads through its cache and writes {each} {what}/s"));
+        self.screen.say("each write publishes an invalidation, which every peer must apply");
         self.fleet.tell_all(Order::Start);
         self.wait_until(began + planned * KILL_AT_PERCENT / 100)?;
 
@@ -202,14 +204,14 @@ impl Script {
             );
         }
         let took = reborn_at.elapsed().as_secs_f64();
-        self.screen.say(&format!("{name} is back after {took:.1} s and publishes"));
+        self.screen.say(&format!("{name} rejoined after {took:.1} s and resumes writing"));
         self.fleet.tell(reborn, Order::Start);
         self.wait_until((began + planned).max(Instant::now() + AFTER_REJOIN_MIN))
     }
 
     /// Stops the publishing and waits until every live peer has all it is owed.
     fn settle(&mut self) -> anyhow::Result<()> {
-        self.screen.say("publishing stopped, waiting for the last records");
+        self.screen.say("writes stopped; waiting for the last invalidations to arrive");
         self.fleet.tell_all(Order::Stop);
         let began = Instant::now();
         let complete = |script: &mut Self| {
@@ -228,11 +230,15 @@ impl Script {
 
     /// Lets every peer compare its cache with the store.
     fn check(&mut self) -> anyhow::Result<()> {
+        self.screen.say("comparing every cached value with the database");
         self.fleet.tell_all(Order::Check);
         let checked =
             |script: &mut Self| script.fleet.live().all(|process| process.report.checked.is_some());
         if !self.wait(CHECK_MAX, checked)? {
-            bail!("the peers did not compare their caches within {} s", CHECK_MAX.as_secs());
+            bail!(
+                "the peers did not finish checking their caches within {} s",
+                CHECK_MAX.as_secs()
+            );
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! The demo's database: what the caches are copies of.
+//! The demo's database: one file shared by all peers, with a 64-bit value per key.
 //!
-//! One file shared by all peers, with a 64-bit value per key. A writer begins a write of its cache,
-//! changes the file, and ends the write, as any application would. So once the mesh is quiet, every cached value must
-//! equal the file's: a check of the whole promise that asks the mesh nothing.
+//! A writer calls `begin_write` on its cache, updates the file, and completes the write. Once
+//! traffic stops, every cached value must equal the file's, which checks coherence end to end
+//! without relying on the mesh's own reports.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Numbers as people read them.
+//! Human-readable formatting of counts and durations.
 
 /// `1234567` as `1,234,567`.
 pub(super) fn count(number: u64) -> String {

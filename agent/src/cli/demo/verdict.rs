@@ -1,7 +1,7 @@
-//! The demo's last word: what was published, applied, lost, and how fast, for people or machines.
+//! The demo's final report, as text or JSON.
 //!
-//! In: the ledger's [`Verdict`] and what the parent measured. Out: text. The JSON object is part of
-//! the interface: fields are added, not renamed, and `schema` grows when one changes its meaning.
+//! Combines the ledger's [`Verdict`] with the parent's measurements. The JSON object is a stable
+//! interface: fields are added but never renamed, and `schema` increases if one changes meaning.
 
 use std::fmt::{self, Write};
 
@@ -149,7 +149,10 @@ impl Outcome {
                 .examples
                 .iter()
                 .map(|(name, origin, seq)| {
-                    format!("{name} lacks record {seq} of {:016x}/{}", origin.peer, origin.boot)
+                    format!(
+                        "{name} is missing invalidation {seq} from {:016x}/{}",
+                        origin.peer, origin.boot
+                    )
                 })
                 .collect(),
         };
@@ -167,20 +170,20 @@ impl Outcome {
     fn headline(&self) -> String {
         let killed = self.lives.iter().filter(|life| life.killed).count();
         match () {
-            () if self.interrupted => {
-                "interrupted: this is what is known, nothing is judged".into()
-            }
+            () if self.interrupted => "INTERRUPTED: partial results, not checked".into(),
             () if self.ok && killed > 0 => {
-                "nothing lost, though a peer was killed while it published".into()
+                "PASS: no invalidations lost, although a peer was killed while publishing".into()
             }
-            () if self.ok => "nothing lost".into(),
+            () if self.ok => "PASS: no invalidations lost".into(),
             () if self.unwatched > 0 => {
-                "no verdict: watchers were too slow to see everything".into()
+                "INCONCLUSIVE: the demo could not record every invalidation; lower --rate".into()
             }
-            () if self.lost > 0 => format!("{} records LOST", count(self.lost)),
-            () if self.stale > 0 => format!("{} cached values are STALE", count(self.stale)),
-            () if self.wrong > 0 => format!("{} applications are WRONG", count(self.wrong)),
-            () => "the mesh did not settle".into(),
+            () if self.lost > 0 => format!("FAIL: {} invalidations were lost", count(self.lost)),
+            () if self.stale > 0 => format!("FAIL: {} cached values are stale", count(self.stale)),
+            () if self.wrong > 0 => {
+                format!("FAIL: {} invalidations were misapplied", count(self.wrong))
+            }
+            () => "FAIL: the peers did not converge in time".into(),
         }
     }
 
@@ -230,28 +233,28 @@ impl fmt::Display for Outcome {
             writeln!(f, "{}", format!("  {name:12}{value:>11}  {meaning}").trim_end())
         };
         let (peers, seconds) = (self.peers, self.seconds);
-        let published = format!("records, by {peers} peers in {seconds:.1} s");
+        let published = format!("invalidations, by {peers} peers in {seconds:.1} s");
         fact("published", count(self.published), &published)?;
-        fact("lost", count(self.lost), "owed to a live peer and not applied there")?;
+        fact("lost", count(self.lost), "never applied by a running peer that needed them")?;
         let known = match self.stale_untold {
-            0 => "only the killed peer knew them".to_owned(),
-            kept => format!("only the killed peer knew them: {kept} cached values stayed"),
+            0 => "still in the killed peer when it died".to_owned(),
+            kept => format!("still in the killed peer when it died; left {kept} values stale"),
         };
-        fact("untold", count(self.untold), &known)?;
+        fact("unsent", count(self.untold), &known)?;
         fact(
             "before join",
             count(self.before_join),
-            "older than the restarted peer's empty cache",
+            "not needed: the restarted peer began with an empty cache",
         )?;
         if self.checked > 0 {
-            let of = format!("of {} cached values, compared with the store", count(self.checked));
+            let of = format!("of {} cached values differ from the database", count(self.checked));
             fact("stale", count(self.stale), &of)?;
         }
-        fact("duplicates", count(self.duplicates), "records applied twice")?;
+        fact("duplicates", count(self.duplicates), "invalidations applied more than once")?;
         for (name, value, meaning) in [
-            ("wrong", self.wrong, "applied, but never published like that"),
-            ("unwatched", self.unwatched, "records that a watcher was too slow to see"),
-            ("flushes", self.flushes, "times a peer dropped what it could not repair"),
+            ("wrong", self.wrong, "applied invalidations that match nothing published"),
+            ("unwatched", self.unwatched, "invalidations that the demo was too slow to record"),
+            ("flushes", self.flushes, "times a peer cleared entries after an unrecoverable gap"),
         ] {
             if value > 0 {
                 fact(name, count(value), meaning)?;
@@ -259,11 +262,14 @@ impl fmt::Display for Outcome {
         }
         if let Some(settled) = self.settled_after_seconds {
             let value = format!("{settled:.2} s");
-            fact("settled", value, "from the last publish until every peer had everything")?;
+            fact("settled", value, "from the last write until every peer had caught up")?;
         }
         if let Some(Latency { p50, p99, p999, max }) = self.latency_us {
             let [p50, p99, p999, max] = [p50, p99, p999, max].map(from_micros);
-            writeln!(f, "  latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {max}")?;
+            writeln!(
+                f,
+                "  latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {max} (publish to apply)"
+            )?;
         }
         for example in &self.lost_examples {
             writeln!(f, "  {example}")?;
@@ -329,21 +335,21 @@ mod tests {
     #[test]
     fn a_kept_promise_reads_like_this() {
         let expected = "
-nothing lost, though a peer was killed while it published
+PASS: no invalidations lost, although a peer was killed while publishing
 
   peer                  published      applied     lost   before join       p50       p99
   peer-1                        0        1,000        0             -   70.0 us    410 us
   peer-2 (killed)               0            0        -             -   70.0 us    410 us
   peer-2 (restarted)        1,000            0        0             0   70.0 us    410 us
 
-  published         1,000  records, by 2 peers in 8.0 s
-  lost                  0  owed to a live peer and not applied there
-  untold                0  only the killed peer knew them
-  before join           0  older than the restarted peer's empty cache
-  stale                 0  of 1,500 cached values, compared with the store
-  duplicates            0  records applied twice
-  settled          0.10 s  from the last publish until every peer had everything
-  latency     p50 70.0 us, p99 410 us, p99.9 1.30 ms, max 2.00 ms
+  published         1,000  invalidations, by 2 peers in 8.0 s
+  lost                  0  never applied by a running peer that needed them
+  unsent                0  still in the killed peer when it died
+  before join           0  not needed: the restarted peer began with an empty cache
+  stale                 0  of 1,500 cached values differ from the database
+  duplicates            0  invalidations applied more than once
+  settled          0.10 s  from the last write until every peer had caught up
+  latency     p50 70.0 us, p99 410 us, p99.9 1.30 ms, max 2.00 ms (publish to apply)
 ";
         assert_eq!(outcome(course(), 0).to_string(), expected);
     }
@@ -353,8 +359,8 @@ nothing lost, though a peer was killed while it published
         let outcome = outcome(course(), 3);
         assert!(!outcome.ok);
         let text = outcome.to_string();
-        assert!(text.starts_with("\n3 records LOST\n"), "{text}");
-        assert!(text.contains("p lacks record 998 of 0000000000000002/9"), "{text}");
+        assert!(text.starts_with("\nFAIL: 3 invalidations were lost\n"), "{text}");
+        assert!(text.contains("p is missing invalidation 998 from 0000000000000002/9"), "{text}");
     }
 
     #[test]

@@ -1,9 +1,8 @@
-//! Random keys with the skew that caches see: the kth most popular of n keys is drawn with a
-//! probability proportional to 1 / k^s.
+//! Zipf sampler: draws the kth most popular of n keys with probability proportional to 1 / k^s.
 //!
-//! Rejection-inversion (Hörmann and Derflinger, 1996): constant memory and about one try per draw
-//! for any number of keys and any exponent from 0, which is uniform. No cryptography here: the
-//! generator is SplitMix64, so that a run's keys follow from its seed.
+//! Uses rejection-inversion (Hörmann and Derflinger, 1996), which takes constant memory and about
+//! one attempt per draw for any n and any exponent from 0 (uniform). The generator is the
+//! non-cryptographic SplitMix64, so the seed determines a run's keys.
 
 use weft_proto::rng::Rng;
 
