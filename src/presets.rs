@@ -1,4 +1,4 @@
-//! Whole set-ups in one line, for those who begin.
+//! Ready-made configurations for processes on one host.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -9,37 +9,44 @@ use crate::mesh::{Mesh, Multicast, StartError};
 const GROUP: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(239, 255, 87, 70)), 7947);
 
-/// A preset could not be set up. Nothing runs then.
+/// An error from setting up a preset. No mesh is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PresetError {
-    /// The mesh can't start.
+    /// The mesh failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The data can't be held.
+    /// The replicated namespace could not be opened.
     #[error(transparent)]
     Held(#[from] ReplicatedError),
 }
 
-/// A mesh of all processes on this host that call this with the same name: they find each other by themselves.
+/// Starts a mesh of all processes on this host that use the same `cluster` name.
+///
+/// The processes discover each other by multicast on the loopback interface. The mesh has no key,
+/// so any user of the host can join it. Keep the returned [`Mesh`] alive while you use its caches.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let users = weft::presets::local_mesh("shop").await?.cache::<String>("users")?;
+/// let mesh = weft::presets::local_mesh("shop").await?;
+/// let users = mesh.cache::<String>("users")?;
 /// # Ok(()) }
 /// ```
 ///
 /// # Errors
-/// [`StartError`].
+///
+/// Returns a [`StartError`] if the mesh cannot start.
 pub async fn local_mesh(cluster: &str) -> Result<Mesh, StartError> {
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let multicast = Multicast { group: GROUP, interfaces: vec![Ipv4Addr::LOCALHOST.to_string()] };
     Mesh::builder(cluster).bind(any_port).multicast(multicast).start().await
 }
 
-/// Data that all processes on this host share that call this with the same name: no store, no server, no address to
-/// agree on. What one sets the others have within moments, and it lives while one of them does. The first process waits ten
-/// seconds for others.
+/// Starts a [`local_mesh`] and opens the replicated namespace `shared` in it.
+///
+/// All processes on this host that use the same `cluster` name share the values, with eventual
+/// consistency and without a server or configured addresses. The values exist as long as one of the
+/// processes runs. The first process waits ten seconds for others before this function returns.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -48,10 +55,12 @@ pub async fn local_mesh(cluster: &str) -> Result<Mesh, StartError> {
 /// # mesh.leave().await; Ok(()) }
 /// ```
 ///
-/// Processes on several hosts need a key and addresses: [`Mesh::builder`], and then [`Mesh::replicated`].
+/// A mesh that spans hosts needs a key and addresses: use [`Mesh::builder`] and then
+/// [`Mesh::replicated`].
 ///
 /// # Errors
-/// [`PresetError`].
+///
+/// Returns a [`PresetError`] if the mesh cannot start or the namespace cannot be opened.
 pub async fn mesh_eventual<V>(cluster: &str) -> Result<(Mesh, Replicated<V>), PresetError>
 where
     V: Clone + Send + Sync + 'static,

@@ -1,8 +1,8 @@
-//! Calls of a store: in time, once more where that may help, and none while it is down.
+//! Timeouts, retries and a circuit breaker around store calls.
 //!
-//! In: what is asked of a store. Out: its answer, or why there is none. After [`FAILURES_MAX`] calls in a row that failed
-//! for now, none is made for [`RETRY_AFTER`]; then one tries, and the others wait for what it finds. So a store that is down
-//! costs its callers nothing, and one that comes back is not stormed.
+//! After [`FAILURES_MAX`] consecutive transient failures the breaker opens, and calls fail
+//! immediately for [`RETRY_AFTER`]. Then one call probes the store while the others still fail.
+//! Callers do not wait for a store that is down, and a recovering store is not flooded.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -124,7 +124,7 @@ impl Calls {
             let written = written.unwrap_or_else(|_| {
                 // Before or after it had made them.
                 fate.is_doubtful.store(true, Relaxed);
-                Err(StoreError::Permanent("it panicked".into()))
+                Err(StoreError::Permanent("the store implementation panicked".into()))
             });
             attempt.ended(&written);
             drop(attempt);
@@ -192,7 +192,7 @@ impl Calls {
     }
 
     fn late(&self) -> StoreError {
-        StoreError::Transient(format!("no answer within {:?}", self.timeout).into())
+        StoreError::Transient(format!("timed out after {:?}", self.timeout).into())
     }
 
     fn lock(&self) -> MutexGuard<'_, Breaker> {
@@ -224,7 +224,8 @@ impl<'a> Attempt<'a> {
         let mut breaker = calls.lock();
         if let Some(until) = breaker.until {
             if breaker.is_tried || Instant::now() < until {
-                return Err(StoreError::Transient("it has failed too often lately".into()));
+                let open = "the circuit breaker is open after repeated failures";
+                return Err(StoreError::Transient(open.into()));
             }
             breaker.is_tried = true;
         }
@@ -237,7 +238,7 @@ impl<'a> Attempt<'a> {
         self.has_failed = Some(has_failed);
         self.calls.failed.fetch_add(has_failed.into(), Relaxed);
         if let (Err(error), true) = (answered, has_failed && !self.calls.is_down()) {
-            tracing::warn!(%error, "a call of a store has failed");
+            tracing::warn!(%error, "store call failed");
         }
     }
 }

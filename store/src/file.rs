@@ -1,8 +1,6 @@
-//! A store in a folder, for one process at a time.
+//! An embedded store in a local directory, built on `fjall`.
 //!
-//! In: keys and values. Out: the same, also after the process was killed: a write is in the system's memory when it
-//! returns, and on the disk some time later. The engine is `fjall`; its calls may read the disk, so they run on tokio's threads
-//! for that.
+//! Engine calls may wait for the disk, so they run on tokio's blocking threads.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +21,10 @@ const KEY_BYTES_MAX: usize = 65_535;
 /// Keys that a sweep looks at under one call.
 const SWEEP_STEP: usize = 10_000;
 
-/// Values in a folder. Cheap to clone.
+/// An embedded store in a local directory, which one process can open at a time.
+///
+/// A completed write survives a crash of the process. It reaches the disk some time later, so a
+/// crash of the host can lose it. Keys are 1 to 65,535 bytes long. The handle is cheap to clone.
 #[derive(Clone)]
 pub struct FileStore {
     database: Database,
@@ -34,10 +35,11 @@ pub struct FileStore {
 }
 
 impl FileStore {
-    /// Opens the store in this folder, or makes it.
+    /// Opens the store in `folder`, creating it if it does not exist.
     ///
     /// # Errors
-    /// [`StoreError`]: the folder can't be used, or another process has it open.
+    ///
+    /// Returns a [`StoreError`] if the directory is unusable or another process has it open.
     pub fn open(folder: impl AsRef<Path>) -> Result<Self, StoreError> {
         let database = Database::builder(folder).open().map_err(failed)?;
         let values = database.keyspace("values", KeyspaceCreateOptions::default).map_err(failed)?;
@@ -118,7 +120,8 @@ impl Store for FileStore {
         for Change { key, value } in changes {
             if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
                 let len = key.len();
-                let refused = format!("a key of {len} bytes is out of range: 1 to {KEY_BYTES_MAX}");
+                let refused =
+                    format!("key is {len} bytes long; it must be 1 to {KEY_BYTES_MAX} bytes");
                 return Err(StoreError::Permanent(refused.into()));
             }
             match value {

@@ -1,16 +1,51 @@
-//! Caches of a [Weft](weft) mesh over a store that all peers reach: what is missing is read from it, and what is written
-//! goes into it first.
+//! Read-through, write-through [Weft](weft) caches backed by Redis, SQL databases or local files.
 //!
-//! | module | |
-//! | --- | --- |
-//! | [`cache`](StoredCache) | a cache over a store: reads, writes, warm-up, comparison |
-//! | [`store`](Store) | what a store is |
-//! | `calls` | tries again what may succeed, and leaves alone what is down |
-//! | `memory`, `file`, `redis`, `sql` | stores |
-//! | `follow` | invalidations by databases |
-//! | `suite` | what every store has to do |
+//! A [`StoredCache`] reads misses from a store that all peers can reach. It writes to the store
+//! first and then invalidates the key on the other peers. Use it for data that the service owns,
+//! such as sessions, settings and computed results. To cache your own tables, use
+//! [`weft::LoadingCache`] instead.
 //!
-//! Each store but that in memory is a feature: `file`, `redis`, `sqlite`, `postgres`, `mysql` (which is for MariaDB too).
+//! # Example
+//!
+//! ```
+//! use weft_store::{MemoryStore, StoredCache};
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mesh = weft::Mesh::standalone("shop").start().await?;
+//!     let store = MemoryStore::default(); // or RedisStore, SqlStore, FileStore
+//!     let users = StoredCache::builder(mesh.cache_builder("users"), store, weft::Raw).build()?;
+//!
+//!     users.put("42", "Ann".to_owned()).await?;
+//!     assert_eq!(users.fetch("42").await?.as_deref(), Some("Ann"));
+//!     assert_eq!(users.fetch("43").await?, None);
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Concepts
+//!
+//! - **Store.** A [`Store`] maps keys to bytes. A [`Codec`](weft::Codec) converts the values.
+//! - **Failure handling.** Store calls have a timeout, retries and a circuit breaker. Optional
+//!   [write-behind](StoredBuilder::owed_writes) queues writes during an outage.
+//! - **Warm-up.** [`StoredCache::warm_up`] fills the cache before the first request.
+//! - **Consistency check.** [`StoredCache::compare`] finds cached values that differ from the store.
+//! - **Change data capture.** `follow_postgres` and `follow_redis` invalidate keys that other
+//!   programs change in the database.
+//!
+//! The crate requires a tokio runtime with timers enabled. See `docs/guide/stores.md` for a guide.
+//!
+//! # Feature flags
+//!
+//! No feature is enabled by default. [`MemoryStore`] is always available.
+//!
+//! - `file`: `FileStore`, an embedded store in a local directory.
+//! - `redis`: `RedisStore`, `follow_redis` and `presets::redis`.
+//! - `postgres`: `SqlStore::postgres`, `follow_postgres` and `presets::postgres`.
+//! - `mysql`: `SqlStore::mysql`, for MySQL and MariaDB.
+//! - `sqlite`: `SqlStore::sqlite`.
+//! - `suite`: conformance tests for your own [`Store`] implementation.
+//! - `all`: all of the above.
 
 #![forbid(unsafe_code)]
 

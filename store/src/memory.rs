@@ -1,4 +1,4 @@
-//! A store in this process's memory: for tests, and for a service that begins with one process.
+//! An in-memory store for tests and single-process services.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,7 +11,9 @@ use crate::store::{Change, Page, Store, StoreError, Stored};
 /// Until when a value is there.
 type Kept = (Stored, Option<Instant>);
 
-/// Values in memory, which go with the process. Processes share nothing.
+/// An in-memory store for tests and single-process services.
+///
+/// Values are not shared with other processes and are lost when the process exits.
 #[derive(Debug)]
 pub struct MemoryStore {
     limit: usize,
@@ -25,14 +27,16 @@ struct State {
 }
 
 impl Default for MemoryStore {
-    /// With 256 MiB.
+    /// Creates a store with a limit of 256 MiB.
     fn default() -> Self {
         Self::new(256 << 20)
     }
 }
 
 impl MemoryStore {
-    /// Keys and values have `limit` bytes together at most. Writes beyond it are refused.
+    /// Creates a store for up to `limit` bytes of keys and values.
+    ///
+    /// Writes beyond the limit fail with [`StoreError::Permanent`].
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { limit, state: Mutex::default() }
@@ -66,7 +70,8 @@ impl Store for MemoryStore {
         }
         let bytes = state.bytes + more - less;
         if bytes > self.limit && more > less {
-            let full = format!("{bytes} bytes are more than the {} there may be", self.limit);
+            let full =
+                format!("{bytes} bytes would exceed the memory limit of {} bytes", self.limit);
             return Err(StoreError::Permanent(full.into()));
         }
         state.bytes = bytes;

@@ -1,32 +1,35 @@
-//! Whole set-ups in one line, for those who begin: as [`weft::presets`], with a store.
+//! Ready-made store-backed caches for processes on one host, built on [`weft::presets`].
 
 use thiserror::Error;
 use weft::{CacheError, Codec, Mesh, StartError, presets};
 
 use crate::cache::StoredCache;
 
-/// A preset could not be set up. Nothing runs then.
+/// An error from setting up a preset. No mesh is left running.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum PresetError {
-    /// The mesh can't start.
+    /// The mesh failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The cache can't be made.
+    /// The cache could not be built.
     #[error(transparent)]
     Cache(#[from] CacheError),
-    /// Redis can't be reached.
+    /// The Redis URL is invalid or the connection failed.
     #[cfg(feature = "redis")]
-    #[error("Redis can't be reached: {0}")]
+    #[error("failed to connect to Redis")]
     Redis(#[from] redis::RedisError),
-    /// PostgreSQL can't be reached, or has no table for the values.
+    /// The connection to PostgreSQL failed, or the table could not be created.
     #[cfg(feature = "postgres")]
     #[error(transparent)]
     Table(#[from] crate::sql::TableError),
 }
 
-/// A cache over Redis that all processes on this host share that call this with the same name. The keys begin with that name and
-/// `:shared:` there. For this host alone: processes on others would not hear of changes.
+/// Starts a [local mesh](weft::presets::local_mesh) with a cache backed by Redis.
+///
+/// All processes on this host that use the same `cluster` name share the cache. Its Redis keys
+/// start with `{cluster}:shared:`. Use this on one host only: processes on other hosts would not
+/// receive invalidations. Keep the returned [`Mesh`] alive while you use the cache.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -36,7 +39,8 @@ pub enum PresetError {
 /// ```
 ///
 /// # Errors
-/// [`PresetError`].
+///
+/// Returns a [`PresetError`] if connecting, starting the mesh or building the cache fails.
 #[cfg(feature = "redis")]
 pub async fn redis<V: Clone + Send + Sync + 'static>(
     cluster: &str,
@@ -50,9 +54,12 @@ pub async fn redis<V: Clone + Send + Sync + 'static>(
     Ok((mesh, cache))
 }
 
-/// A cache over PostgreSQL that all processes on this host share that call this with the same name, of letters, digits and `_`. Its
-/// table is `weft_shared_` and that name, and is made if there is none. For this host alone: processes on others would not hear of
-/// changes.
+/// Starts a [local mesh](weft::presets::local_mesh) with a cache backed by PostgreSQL.
+///
+/// All processes on this host that use the same `cluster` name share the cache. The name may contain
+/// letters, digits and `_`. The table `weft_shared_{cluster}` is created if it does not exist. Use
+/// this on one host only: processes on other hosts would not receive invalidations. Keep the
+/// returned [`Mesh`] alive while you use the cache.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -62,7 +69,9 @@ pub async fn redis<V: Clone + Send + Sync + 'static>(
 /// ```
 ///
 /// # Errors
-/// [`PresetError`].
+///
+/// Returns a [`PresetError`] if connecting, creating the table, starting the mesh or building the
+/// cache fails.
 #[cfg(feature = "postgres")]
 pub async fn postgres<V: Clone + Send + Sync + 'static>(
     cluster: &str,

@@ -1,7 +1,6 @@
-//! A store in a Redis server, or in one that speaks as it does.
+//! A store in Redis or a compatible server.
 //!
-//! In: keys and values. Out: hashes with the fields `value` and `codec`, at the prefix and the key, which other programs
-//! can read. Each call is one pipeline, a write one transaction.
+//! Each read is one pipeline, and each write is one transaction.
 
 use redis::aio::ConnectionLike;
 use redis::{ErrorKind, Pipeline, RedisError, ServerErrorKind, cmd, pipe};
@@ -9,8 +8,11 @@ use std::time::Duration;
 
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
-/// Values in Redis. `C` is a connection that is cheap to clone, such as `redis::aio::ConnectionManager`, which connects again
-/// by itself.
+/// A store in Redis or a compatible server.
+///
+/// Each value is a hash with the fields `value` and `codec`, which other programs can read. `C` is
+/// a connection that is cheap to clone, such as `redis::aio::ConnectionManager`, which reconnects
+/// automatically. Redis Cluster is not supported.
 #[derive(Clone)]
 pub struct RedisStore<C> {
     connection: C,
@@ -18,7 +20,9 @@ pub struct RedisStore<C> {
 }
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
-    /// All keys of the store begin with `prefix` there, as in `users:`. Nothing else may.
+    /// Creates a store that prepends `prefix`, such as `users:`, to its Redis keys.
+    ///
+    /// No other keys in the database may start with this prefix.
     pub fn new(connection: C, prefix: impl AsRef<[u8]>) -> Self {
         Self { connection, prefix: prefix.as_ref().to_vec() }
     }

@@ -1,4 +1,4 @@
-//! What a store is: keys, and bytes for each. It knows nothing of caches.
+//! The [`Store`] trait: a key-value backend that is independent of caching.
 
 use std::error::Error;
 use std::future::Future;
@@ -6,69 +6,75 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-/// What a store has for a key.
+/// An encoded value in a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// The value, as the codec writes it and nothing else, so that other programs can read it.
+    /// The codec's output, without any framing, so that other programs can read it.
     pub bytes: Vec<u8>,
-    /// The name of that codec, 1 to 32 bytes.
+    /// The name of the codec, 1 to 32 bytes long.
     pub codec: String,
-    /// For how long it is there yet; `None`: for ever. Stores count in milliseconds.
+    /// The remaining time to live, or `None` for no expiry. Stores have millisecond precision.
     pub ttl: Option<Duration>,
 }
 
-/// What is to become of a key: another value, or `None`.
+/// A write or deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The key.
+    /// The key to change.
     pub key: Vec<u8>,
-    /// What it has from now on.
+    /// The new value, or `None` to delete the key.
     pub value: Option<Stored>,
 }
 
-/// Some of the keys of a store.
+/// One page of results from [`Store::scan`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// In no certain order.
+    /// The keys and their values, in unspecified order.
     pub entries: Vec<(Vec<u8>, Stored)>,
-    /// What the next page is asked for with; `None` after the last.
+    /// The cursor for the next page, or `None` if this is the last page.
     pub next: Option<Vec<u8>>,
 }
 
-/// Why a store has not done what it was asked for.
+/// An error from a store operation.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The same may succeed later: the store can't be reached, takes too long, or is busy. A write may have been done
-    /// nonetheless.
-    #[error("the store can't do that now: {0}")]
+    /// The store is unreachable, slow or busy, and a retry may succeed. A write may have been
+    /// applied despite the error.
+    #[error("the store is temporarily unavailable: {0}")]
     Transient(Box<dyn Error + Send + Sync>),
-    /// The same will fail again. Nothing was written.
-    #[error("the store refuses that: {0}")]
+    /// The store rejected the operation, and a retry would fail too. Nothing was written.
+    #[error("the store rejected the operation: {0}")]
     Permanent(Box<dyn Error + Send + Sync>),
 }
 
 impl StoreError {
-    /// Whether the same may succeed later.
+    /// Returns `true` if a retry may succeed.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         matches!(self, Self::Transient(_))
     }
 }
 
-/// A place for values that all peers reach. `weft_store::suite` has what it has to do, as tests.
+/// A key-value backend for a [`StoredCache`](crate::StoredCache).
+///
+/// All peers that cache a namespace must reach the same store. Test an implementation with
+/// `weft_store::suite`, which requires the `suite` feature.
+#[doc(alias = "backend")]
 pub trait Store: Send + Sync + 'static {
-    /// What the keys have, in their order. What has expired is not there any more.
+    /// Returns one result per key, in the same order. Missing and expired keys yield `None`.
     fn get_many(
         &self,
         keys: &[&[u8]],
     ) -> impl Future<Output = Result<Vec<Option<Stored>>, StoreError>> + Send;
 
-    /// Makes all of the changes, or none. No key is in them twice.
+    /// Applies all changes atomically. Each key appears at most once in `changes`.
     fn write(&self, changes: &[Change]) -> impl Future<Output = Result<(), StoreError>> + Send;
 
-    /// Some of the keys that begin with `prefix`, about `limit`; `from` is [`Page::next`] of the page before. A key that
-    /// is there from the first page to the last is in one of them, and may be in two.
+    /// Returns a page of about `limit` entries whose keys start with `prefix`.
+    ///
+    /// `from` is `None` for the first page, and then the previous page's [`Page::next`]. A key that
+    /// exists throughout the scan must appear at least once, and may appear twice.
     fn scan(
         &self,
         prefix: &[u8],
@@ -76,7 +82,9 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Page, StoreError>> + Send;
 
-    /// Frees what expired values take. Called every minute. For stores that don't do so by themselves.
+    /// Removes expired values. Called once a minute.
+    ///
+    /// The default does nothing, which suits stores that remove expired values themselves.
     fn sweep(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
         async { Ok(()) }
     }

@@ -1,4 +1,4 @@
-//! What every store has to do, as a list of cases: for the stores here, and for one of your own.
+//! Conformance tests for [`Store`] implementations, including your own.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() {
@@ -22,17 +22,21 @@ use crate::store::{Change, Store, StoreError, Stored};
 /// How long a case waits for what has to happen.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A case that has failed.
+/// A failed test case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Failure {
-    /// Its name, which says what should hold.
+    /// The name of the case, which describes the expected behaviour.
     pub case: &'static str,
-    /// What it said.
+    /// The failure message.
+    #[doc(alias = "message")]
     pub said: String,
 }
 
-/// Runs all cases, each on an empty store, which `new_store` makes for it. Returns those that failed.
+/// Runs all test cases and returns the failures.
+///
+/// `new_store` receives the name of each case and must return an empty store for it. Requires a
+/// tokio runtime with timers enabled.
 pub async fn run<S: Store>(new_store: impl AsyncFn(&'static str) -> S) -> Vec<Failure> {
     let mut failures = Vec::new();
     for (case, check) in cases::<S>() {
@@ -53,7 +57,7 @@ pub async fn run<S: Store>(new_store: impl AsyncFn(&'static str) -> S) -> Vec<Fa
     failures
 }
 
-/// How many cases there are.
+/// Returns the number of test cases.
 #[must_use]
 pub fn count() -> usize {
     cases::<MemoryStore>().len()
@@ -91,7 +95,7 @@ fn delete(key: impl AsRef<[u8]>) -> Change {
 fn is_busy(done: Result<(), StoreError>, began: Instant) -> bool {
     let is_busy = began.elapsed() < PATIENCE && done.as_ref().is_err_and(StoreError::is_transient);
     if !is_busy {
-        done.expect("the store does what it is asked for");
+        done.expect("store operation failed");
     }
     is_busy
 }
@@ -111,8 +115,8 @@ async fn sweep<S: Store>(store: &S) {
 }
 
 async fn row<S: Store>(store: &S, key: impl AsRef<[u8]>) -> Option<Stored> {
-    let rows = store.get_many(&[key.as_ref()]).await.expect("the store answers");
-    assert_eq!(rows.len(), 1, "one answer for one key");
+    let rows = store.get_many(&[key.as_ref()]).await.expect("get_many failed");
+    assert_eq!(rows.len(), 1, "get_many must return one result per key");
     rows.into_iter().next().flatten()
 }
 
@@ -123,7 +127,7 @@ async fn get<S: Store>(store: &S, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
 async fn is_gone<S: Store>(store: &S, key: &str) {
     let began = Instant::now();
     while get(store, key).await.is_some() {
-        assert!(began.elapsed() < PATIENCE, "{key} is still there");
+        assert!(began.elapsed() < PATIENCE, "{key} did not expire");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -137,10 +141,10 @@ async fn scan<S: Store>(
     let (mut keys, mut from, mut pages) = (Vec::new(), None::<Vec<u8>>, 0);
     loop {
         let page = store.scan(prefix.as_ref(), from.as_deref(), limit).await;
-        let page = page.expect("the store shows what it has");
+        let page = page.expect("scan failed");
         keys.extend(page.entries.into_iter().map(|(key, _)| key));
         (from, pages) = (page.next, pages + 1);
-        assert!(pages < 10_000, "the scan does not end");
+        assert!(pages < 10_000, "the scan did not terminate");
         if from.is_none() {
             keys.sort_unstable();
             // A key may come twice.
@@ -164,22 +168,22 @@ cases! {
     }
     answers_come_in_the_order_of_the_keys(store) {
         write(&*store, [put("a", "1"), put("b", "2"), put("c", "3")]).await;
-        let rows = store.get_many(&[b"c", b"x", b"a", b"b"]).await.expect("the store answers");
+        let rows = store.get_many(&[b"c", b"x", b"a", b"b"]).await.expect("get_many failed");
         assert_eq!(rows, [Some(value("3")), None, Some(value("1")), Some(value("2"))]);
     }
     a_key_that_is_asked_for_twice_is_answered_twice(store) {
         write(&*store, [put("a", "1")]).await;
-        let rows = store.get_many(&[b"a", b"a"]).await.expect("the store answers");
+        let rows = store.get_many(&[b"a", b"a"]).await.expect("get_many failed");
         assert_eq!(rows, [Some(value("1")), Some(value("1"))]);
     }
     no_keys_have_no_answers(store) {
-        assert!(store.get_many(&[]).await.expect("the store answers").is_empty());
+        assert!(store.get_many(&[]).await.expect("get_many failed").is_empty());
     }
     a_thousand_keys_are_read_in_one_call(store) {
         let changes = numbered(1_000);
         write(&*store, &changes).await;
         let keys: Vec<&[u8]> = changes.iter().map(|change| &change.key[..]).collect();
-        let rows = store.get_many(&keys).await.expect("the store answers");
+        let rows = store.get_many(&keys).await.expect("get_many failed");
         let written: Vec<Option<Stored>> = changes.iter().map(|change| change.value.clone()).collect();
         assert!(rows == written);
     }
@@ -321,7 +325,7 @@ cases! {
         let written = match store.write(&changes).await {
             Ok(()) => Some(b"2".to_vec()),
             Err(StoreError::Permanent(_)) => None,
-            Err(error) => panic!("it will never take this: {error}"),
+            Err(error) => panic!("expected success or a permanent error: {error}"),
         };
         let was = Some(b"1".to_vec());
         assert_eq!(get(&*store, "a").await, written.clone().or(was));
@@ -333,7 +337,7 @@ cases! {
     }
     it_is_told_how_long_a_value_is_there_yet(store) {
         write(&*store, [put_for("a", "1", 60_000)]).await;
-        let left = row(&*store, "a").await.and_then(|row| row.ttl).expect("it has an end");
+        let left = row(&*store, "a").await.and_then(|row| row.ttl).expect("the value must have a TTL");
         assert!(left <= Duration::from_secs(60) && left > Duration::from_secs(30), "{left:?}");
     }
     a_value_goes_when_its_time_is_over(store) {
@@ -357,7 +361,7 @@ cases! {
         let century = Duration::from_secs(100 * 365 * 86_400);
         let stored = Stored { ttl: Some(century), ..value("1") };
         write(&*store, [Change { key: b"a".to_vec(), value: Some(stored) }]).await;
-        let left = row(&*store, "a").await.and_then(|row| row.ttl).expect("it has an end");
+        let left = row(&*store, "a").await.and_then(|row| row.ttl).expect("the value must have a TTL");
         assert!(left > century / 2 && left <= century, "{left:?}");
     }
     the_longest_time_there_is_does_no_harm(store) {
@@ -404,7 +408,7 @@ cases! {
     }
     a_scan_comes_in_pages(store) {
         write(&*store, numbered(1_000)).await;
-        let page = store.scan(b"", None, 10).await.expect("the store shows what it has");
+        let page = store.scan(b"", None, 10).await.expect("scan failed");
         // Some stores take the limit for a hint.
         assert!(page.entries.len() < 100 && page.next.is_some(), "{}", page.entries.len());
     }
@@ -421,9 +425,9 @@ cases! {
         let (mut entries, mut from) = (Vec::new(), None::<Vec<u8>>);
         while entries.is_empty() {
             let page = store.scan(b"", from.as_deref(), 10).await;
-            let page = page.expect("the store shows what it has");
+            let page = page.expect("scan failed");
             (entries, from) = (page.entries, page.next);
-            assert!(!entries.is_empty() || from.is_some(), "it is not shown");
+            assert!(!entries.is_empty() || from.is_some(), "the scan missed the key");
         }
         let [(key, stored)] = &entries[..] else { panic!("{entries:?}") };
         assert_eq!((&key[..], &stored.bytes[..], &stored.codec[..]), (&b"a"[..], &b"1"[..], "raw"));
@@ -463,7 +467,7 @@ cases! {
         let (mut found, mut from) = (BTreeSet::new(), None::<Vec<u8>>);
         for step in 0..200 {
             let page = store.scan(b"key", from.as_deref(), 20).await;
-            let page = page.expect("the store shows what it has");
+            let page = page.expect("scan failed");
             found.extend(page.entries.into_iter().map(|(key, _)| key));
             from = page.next;
             if from.is_none() {
@@ -473,12 +477,12 @@ cases! {
         }
         while let Some(last) = from {
             let page = store.scan(b"key", Some(&last), 20).await;
-            let page = page.expect("the store shows what it has");
+            let page = page.expect("scan failed");
             found.extend(page.entries.into_iter().map(|(key, _)| key));
             from = page.next;
         }
         let is_missing = |i: &usize| !found.contains(format!("key {i:04}").as_bytes());
-        assert_eq!((200..300).find(is_missing), None, "it was there all the time");
+        assert_eq!((200..300).find(is_missing), None, "the scan missed an unchanged key");
     }
     a_sweep_leaves_what_is_there(store) {
         write(&*store, [put("a", "1"), put_for("b", "1", 60_000), put_for("c", "1", 10)]).await;
@@ -494,7 +498,7 @@ cases! {
         is_gone(&*store, "a").await;
         let sweeping = { let store = Arc::clone(&store); tokio::spawn(async move { sweep(&*store).await }) };
         write(&*store, [put("a", "2")]).await;
-        sweeping.await.expect("the store sweeps");
+        sweeping.await.expect("sweep failed");
         assert_eq!(get(&*store, "a").await, Some(b"2".to_vec()));
     }
     writers_of_other_keys_don_t_meet(store) {
@@ -522,8 +526,8 @@ cases! {
             });
         }
         writers.join_all().await;
-        let row = row(&*store, "a").await.expect("somebody wrote it");
-        assert_eq!(row.bytes, vec![row.codec.parse::<u8>().expect("a writer's"); 100]);
+        let row = row(&*store, "a").await.expect("the written key is missing");
+        assert_eq!(row.bytes, vec![row.codec.parse::<u8>().expect("the codec name is corrupt"); 100]);
     }
     of_writes_of_the_same_keys_one_stays_whole(store) {
         let mut writers = JoinSet::new();
@@ -557,10 +561,10 @@ cases! {
             })
         };
         while !writer.is_finished() {
-            let bytes = get(&*store, "a").await.expect("it is always there");
+            let bytes = get(&*store, "a").await.expect("the key vanished during a write");
             assert!(bytes.len() == 1_000 && bytes.iter().all(|byte| *byte == bytes[0]));
             yield_now().await;
         }
-        writer.await.expect("it writes");
+        writer.await.expect("write failed");
     }
 }

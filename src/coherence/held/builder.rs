@@ -1,4 +1,4 @@
-//! How a held namespace is set up and opened.
+//! Configuration and opening of a replicated namespace.
 
 use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -35,8 +35,13 @@ const READY_VALUES_DEFAULT: usize = 16_384;
 /// The name of a codec, or of a merge: a word.
 const NAME_BYTES_MAX: usize = 32;
 
-/// Sets up a held namespace; from [`Mesh::replicated`](crate::Mesh::replicated).
-#[must_use = "nothing is held before open()"]
+/// Configures and opens a replicated namespace.
+///
+/// Created by [`Mesh::replicated`](crate::Mesh::replicated). Concurrent writes resolve by
+/// last-writer-wins unless you choose [`join`](Self::join), [`fold`](Self::fold) or
+/// [`open_maps`](Self::open_maps).
+#[doc(alias = "HeldBuilder")]
+#[must_use = "the namespace is not opened until you call `open`"]
 pub struct ReplicatedBuilder<V> {
     name: String,
     codec: Arc<dyn Codec<V>>,
@@ -70,11 +75,16 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         }
     }
 
-    /// Values that peers write at the same time are joined, and what is set is joined with what is there: a
-    /// maximum, a union. `join` must come to the same in any order, and when it is given a value twice; see
-    /// [`check_join`](crate::check_join). All peers give it the same name, of 1 to 32 bytes.
+    /// Merges values with `join`, such as a maximum or a set union, making each a state-based CRDT.
     ///
-    /// It is called on the threads that write and read values. Should it panic, they are told.
+    /// [`Replicated::set`] joins its argument with the current value, and concurrent writes are
+    /// joined with each other. The function must be commutative, associative and idempotent; test
+    /// it with [`check_join`](crate::check_join). All replicas must use the same function and the
+    /// same `name` (1 to 32 bytes). Only the name can be checked.
+    ///
+    /// The function runs on the threads that read and write values. If it panics, the read or write
+    /// fails with [`ReplicatedError::Merge`].
+    #[doc(alias("merge", "crdt"))]
     pub fn join(
         mut self,
         name: &'static str,
@@ -84,13 +94,15 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         self
     }
 
-    /// Whatever is set is added to what is there by `fold`, which is given the old value and the new one: counters,
-    /// sums, lists. Nothing is lost and nothing counts twice, in whatever order it arrives. Each process has a share
-    /// of its own in a value, and the shares are folded in an order that is the same everywhere. All peers give
-    /// `fold` the same name, of 1 to 32 bytes.
+    /// Accumulates values with `fold(old, new)`, for counters, sums and lists.
     ///
-    /// A share takes 140 bytes beside key and value. A peer that has been restarted under its name goes on with its
-    /// share.
+    /// Each [`Replicated::set`] counts exactly once, in whatever order writes arrive. Each process
+    /// folds its own writes, in order, into a partial result. Readers fold the partial results in
+    /// an order that is the same on every replica. All replicas must use the same function and the
+    /// same `name` (1 to 32 bytes). Only the name can be checked.
+    ///
+    /// Each partial result takes 140 bytes in addition to its key and value. A peer that restarts
+    /// under the same name continues its previous partial result.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -103,6 +115,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// assert_eq!(visits.get("home")?, Some(0));
     /// # Ok(()) }
     /// ```
+    #[doc(alias("counter", "crdt"))]
     pub fn fold(
         mut self,
         name: &'static str,
@@ -112,50 +125,73 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         self
     }
 
-    /// Bytes that the namespace may hold: keys, values, and 120 for each entry; 256 MiB unless set. Writes
-    /// beyond it are refused. Set it alike on all peers: one that may hold less than those who are there is refused.
-    /// To raise it, open the namespace anew on one after another.
+    /// Sets the size limit of the namespace in bytes. Defaults to 256 MiB.
+    ///
+    /// The size counts keys, values and 120 bytes per entry. Writes beyond the limit fail with
+    /// [`ReplicatedError::Full`]; nothing is evicted.
+    ///
+    /// Use the same limit on all peers: opening fails with [`ReplicatedError::Limit`] if a running
+    /// replica has a higher one. To raise the limit, reopen the namespace on one peer at a time.
     pub const fn limit_bytes(mut self, limit: usize) -> Self {
         self.limit = limit;
         self
     }
 
-    /// How many values are kept ready for readers, decoded; 16,384 unless set.
+    /// Sets the number of decoded values that are cached for readers. Defaults to 16,384.
+    ///
+    /// Values are stored encoded, so reading one that is not in this cache decodes it first.
     pub const fn ready_values(mut self, values: usize) -> Self {
         self.ready_values = values;
         self
     }
 
-    /// Keeps what keys were before, on this peer: of each so many versions, in so many bytes altogether, with 150 for
-    /// each version; the oldest go first. See [`Replicated::history`] and [`Replicated::at`]. Merged values have none.
+    /// Keeps up to `versions` versions of each key on this peer. Disabled by default.
+    ///
+    /// `bytes` limits the history of all keys together, counting 150 bytes of overhead per version.
+    /// The oldest versions are discarded first. Read the history with [`Replicated::history`] and
+    /// [`Replicated::at`]. Namespaces that use `join`, `fold` or `open_maps` keep no history.
     pub const fn history(mut self, versions: usize, bytes: usize) -> Self {
         self.history = Some((versions, bytes));
         self
     }
 
-    /// Takes up a [snapshot](Replicated::snapshot) first, if there is a file of this name. What others have that is newer,
-    /// or have deleted since, is as they have it: so after an end of all holders each may take up its own.
+    /// Loads a [snapshot](Replicated::snapshot) from `path` when opening, if the file exists.
+    ///
+    /// Newer writes and deletions on other replicas take precedence over the snapshot, so after all
+    /// replicas have stopped, each can restore its own file. The file must be a snapshot of this
+    /// namespace.
     pub fn restore(mut self, path: impl Into<PathBuf>) -> Self {
         self.restored = Some(path.into());
         self
     }
 
-    /// Waits until this peer holds all that the others do. The first peer of a mesh knows after some seconds that
-    /// there are none. While handles of this name are held in this mesh, it is that namespace, and these settings
-    /// have no effect.
+    /// Opens the namespace and waits until this peer has copied the values of the other replicas.
+    ///
+    /// The first peer to open a namespace waits a few seconds to establish that there are no other
+    /// replicas. If the namespace is already open in this mesh, the new handle shares it and the
+    /// settings of this builder have no effect.
     ///
     /// # Errors
-    /// [`ReplicatedError::Namespace`], [`ReplicatedError::NameLength`], [`ReplicatedError::Terms`], [`ReplicatedError::Limit`],
-    /// [`ReplicatedError::Snapshot`], [`ReplicatedError::Over`]. Nothing is held then.
+    ///
+    /// The namespace is not opened after any of these errors:
+    ///
+    /// - [`ReplicatedError::Namespace`] if the name is invalid or a cache uses it.
+    /// - [`ReplicatedError::NameLength`] if the codec or merge name is empty or too long.
+    /// - [`ReplicatedError::Terms`] if another replica uses a different codec or merge function.
+    /// - [`ReplicatedError::Limit`] if another replica has a higher size limit.
+    /// - [`ReplicatedError::Snapshot`] if the snapshot cannot be restored.
+    /// - [`ReplicatedError::Over`] if the mesh has shut down.
     pub async fn open(self) -> Result<Replicated<V>, ReplicatedError> {
         self.settle().await.map(Replicated::new)
     }
 
-    /// As [`open`](Self::open), for keys that have fields with a value each: maps and sets. It takes the place of
-    /// [`join`](Self::join) and [`fold`](Self::fold).
+    /// Opens the namespace as a collection of maps or sets, in which each key has fields.
+    ///
+    /// Waits like [`open`](Self::open). Overrides [`join`](Self::join) and [`fold`](Self::fold).
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    ///
+    /// Same as [`open`](Self::open).
     pub async fn open_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
         self.merge = Merge::Fields;
         self.settle().await.map(ReplicatedMaps::new)

@@ -1,4 +1,4 @@
-//! A write of a held value on its way to the mesh's loop, and whoever waits for what becomes of it.
+//! A write queued for the event loop: its precondition and the channel that reports its outcome.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -1,32 +1,42 @@
-//! From values to bytes and back: applications choose how, and it is the same on every peer.
+//! Value serialization: the [`Codec`] trait and the built-in codecs.
 
 use std::error::Error;
 
-/// Why a value could not be written or read.
+/// An error returned by a [`Codec`].
 pub type CodecError = Box<dyn Error + Send + Sync>;
 
-/// Writes and reads the values of a held namespace, or of a cache that [pushes](crate::CacheBuilder::push). It is called on
-/// the threads that write and read values, and on one for pushed values, and never by the mesh.
+/// Converts values to and from bytes.
+///
+/// Replicated namespaces and caches that [push values](crate::CacheBuilder::push) use a codec to
+/// send values to other peers. It runs on the threads that read and write values, or on a dedicated
+/// thread for pushed values, and never on the mesh's event loop.
+#[doc(alias("serializer", "encoder"))]
 pub trait Codec<V>: Send + Sync + 'static {
-    /// Its name, 1 to 32 bytes. Peers tell each other; one whose name differs can't hold the namespace, and a cache takes
-    /// no values from it: change it whenever
-    /// what one version writes can't be read by the other.
+    /// Returns the name of the format, 1 to 32 bytes long.
+    ///
+    /// Peers compare codec names. A peer with a different name cannot open the replicated
+    /// namespace, and caches do not accept its values. Change the name whenever one version of your
+    /// program cannot read what another writes.
     fn name(&self) -> &str;
 
-    /// The value as bytes.
+    /// Encodes a value.
     ///
     /// # Errors
-    /// Whatever there is to say to the writer; nothing is written then.
+    ///
+    /// An error is returned to the writer, and nothing is written.
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError>;
 
-    /// The value that these bytes are.
+    /// Decodes a value.
     ///
     /// # Errors
-    /// Whatever there is to say to the reader.
+    ///
+    /// An error is returned to the reader.
     fn decode(&self, bytes: &[u8]) -> Result<V, CodecError>;
 }
 
-/// Bytes as they are: for `Vec<u8>`, for `String`, which is refused to readers where it is no UTF-8, for `u64` and `()`.
+/// A codec that stores `Vec<u8>`, `String`, `u64` and `()` as plain bytes.
+///
+/// Decoding a `String` fails if the bytes are not valid UTF-8.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Raw;
 
@@ -58,7 +68,7 @@ impl Codec<String> for Raw {
     }
 }
 
-/// In eight bytes, the lowest first.
+/// Encodes the number as eight little-endian bytes.
 impl Codec<u64> for Raw {
     fn name(&self) -> &'static str {
         "raw"
@@ -73,7 +83,7 @@ impl Codec<u64> for Raw {
     }
 }
 
-/// In none: for sets.
+/// Encodes the unit value as zero bytes, for sets.
 impl Codec<()> for Raw {
     fn name(&self) -> &'static str {
         "raw"
@@ -88,7 +98,10 @@ impl Codec<()> for Raw {
     }
 }
 
-/// JSON, for every type that `serde` reads and writes. Fields can be added and left out as `serde` allows.
+/// A JSON codec for any type that implements `Serialize` and `DeserializeOwned`.
+///
+/// Fields can be added and removed between versions as far as `serde` allows. Requires the `json`
+/// feature.
 #[cfg(feature = "json")]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Json;
@@ -108,8 +121,10 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     }
 }
 
-/// Postcard, for every type that `serde` reads and writes: a third of the bytes of [`Json`], and no room for
-/// changes. Whoever changes the type gives the namespace another name.
+/// A compact binary codec for any type that implements `Serialize` and `DeserializeOwned`.
+///
+/// The Postcard format is smaller than JSON but does not support schema changes: if you change the
+/// type, use a new namespace. Requires the `postcard` feature.
 #[cfg(feature = "postcard")]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Postcard;

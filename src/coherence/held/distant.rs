@@ -1,10 +1,11 @@
-//! Comparing with a holder in another region.
+//! Anti-entropy with a replica in another region, over a reliable connection.
 //!
-//! In: what that holder says, over a connection that loses nothing. Out: records that give the mesh of this region what it lacks, and take
-//! away what is known there to be gone. All holders here take them in as they do any write, and other regions hear of them. So what was
-//! said between two regions may be lost, and they have the same once they have compared.
+//! Differences are published in this region as records that add missing values and remove deleted
+//! ones. Local replicas apply them like any write, and gateways forward them to other regions. Two
+//! regions therefore converge even if records between them were lost.
 //!
-//! It is the [`round`](super::round) of two holders of one mesh, which takes over values itself.
+//! The exchange is the same [`round`](super::round) that replicas of one mesh use, except that
+//! those apply the differences directly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -165,7 +166,7 @@ impl Comparing {
                         namespace,
                         theirs = terms,
                         ours,
-                        "another region writes values in another way: what it has is not taken over"
+                        "another region uses a different codec or merge function; its values are not synchronised"
                     );
                 }
                 agrees

@@ -1,4 +1,4 @@
-//! What can go wrong with a held namespace.
+//! Errors of replicated namespaces.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,115 +9,136 @@ use thiserror::Error;
 use super::codec::CodecError;
 use crate::coherence::error::{CacheError, PublishError};
 
-/// A call of a held namespace failed. Each says whether anything was changed.
+/// An error from a replicated namespace.
+///
+/// Each variant states whether the operation had an effect.
 #[derive(Debug, Error)]
+#[doc(alias = "HeldError")]
 #[non_exhaustive]
 pub enum ReplicatedError {
-    /// The namespace can't be opened: its name is not valid, or a cache here has it.
+    /// The namespace was not opened because its name is invalid or a cache in this mesh uses it.
     #[error(transparent)]
     Namespace(#[from] CacheError),
-    /// The name of the codec, or of how values are merged, is empty or too long.
-    #[error("a name of {len} bytes is out of range: 1 to {max}")]
+    /// The namespace was not opened because the codec or merge name is empty or too long.
+    #[error("codec or merge function name is {len} bytes long; it must be 1 to {max} bytes")]
     NameLength {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         len: usize,
-        /// The longest there can be, in bytes.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// Another peer writes or merges the values of this namespace in another way, or another handle here does.
-    /// Nothing is held.
-    #[error("{peer} writes these values as {theirs:?}, and this is {ours:?}")]
+    /// The namespace was not opened because another peer, or another handle in this process, uses a
+    /// different codec or merge function.
+    #[error(
+        "codec or merge function mismatch: {peer} uses {theirs:?}, but this replica uses {ours:?}; \
+         use the same on all replicas"
+    )]
     Terms {
-        /// The name of that peer.
+        /// The name of the other peer.
         peer: String,
-        /// The name of its codec, and how it merges values.
+        /// The codec and merge function names of the other peer.
         theirs: String,
-        /// The same of this one.
+        /// The codec and merge function names of this replica.
         ours: String,
     },
-    /// The application's function that merges values has panicked. Nothing was changed.
-    #[error("the function that merges values has panicked")]
+    /// The application's merge function panicked. Nothing was changed.
+    #[error("the merge function panicked")]
     Merge,
-    /// A value can't be written. Nothing was changed.
-    #[error("the value can't be written")]
+    /// The codec failed to encode the value. Nothing was changed.
+    #[error("failed to encode the value")]
     Encode(#[source] CodecError),
-    /// What is there can't be read: another program wrote it.
-    #[error("the value can't be read")]
+    /// The codec failed to decode a value, usually because another program wrote it.
+    #[error("failed to decode the value")]
     Decode(#[source] CodecError),
-    /// A key, or the name of a field, is too long. Nothing was changed.
-    #[error("a key of {len} bytes is too long: at most {max}")]
+    /// A key or field name is too long. Nothing was changed.
+    #[error("key or field name of {len} bytes is too long; the limit is {max} bytes")]
     KeyLength {
-        /// Its length in bytes.
+        /// The length in bytes.
         len: usize,
-        /// The longest there can be, in bytes.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// Key and value are longer than a record can carry. Nothing was changed.
-    #[error("key and value of {len} bytes are too long: at most {max}")]
+    /// The key and value together exceed the size limit of one write. Nothing was changed.
+    #[error("key and value of {len} bytes are too long; the limit is {max} bytes together")]
     TooLong {
-        /// Their length in bytes.
+        /// The combined length in bytes.
         len: usize,
-        /// The longest there can be, in bytes.
+        /// The maximum combined length in bytes.
         max: usize,
     },
-    /// There is no room, and nothing is evicted. Nothing was changed.
-    #[error("the namespace is full: it holds {bytes} of {limit} bytes")]
+    /// The write would exceed the namespace's size limit. Nothing was changed or evicted.
+    #[error(
+        "the namespace is full: {bytes} of {limit} bytes used; delete values or raise the limit"
+    )]
     Full {
-        /// What it holds, with what each entry takes.
+        /// The current size in bytes, including the overhead per entry.
         bytes: usize,
-        /// How much it may hold.
+        /// The size limit in bytes.
         limit: usize,
     },
-    /// What a key was then is not known any more, or no history is kept.
-    #[error("the history does not go back so far")]
+    /// The history does not reach back to the requested time, or is disabled.
+    #[error("the history is disabled or does not reach back to the requested time")]
     Forgotten,
-    /// Fewer other peers hold the namespace than were to have the value. Nothing was changed.
-    #[error("{wanted} other peers can't have it: {holders} hold the namespace")]
+    /// There are fewer other replicas than requested acknowledgements. Nothing was changed.
+    #[error(
+        "cannot get {wanted} replica acknowledgements from {holders} other replicas; \
+         nothing was written"
+    )]
     TooFewHolders {
-        /// How many were to have it.
+        /// The number of acknowledgements requested.
         wanted: usize,
-        /// How many there are.
+        /// The number of other replicas.
         holders: usize,
     },
-    /// Written, and on its way to all, but in time only some others had it. Nothing is undone.
-    #[error("written, but in time {holders} others had it, and not {wanted}")]
+    /// Too few replicas acknowledged the write before the timeout.
+    ///
+    /// The write is not rolled back: it is visible on this peer and continues to replicate.
+    #[error(
+        "timed out with {holders} of {wanted} replica acknowledgements; \
+         the write was not rolled back"
+    )]
     Uncopied {
-        /// How many were to have it.
+        /// The number of acknowledgements requested.
         wanted: usize,
-        /// How many had it.
+        /// The number of acknowledgements received.
         holders: usize,
     },
-    /// Another peer may hold more of the namespace than this one. Nothing is held.
-    #[error("{peer} may hold {theirs} bytes of this namespace, and this peer only {ours}")]
+    /// The namespace was not opened because another replica has a higher size limit.
+    #[error(
+        "size limit of {ours} bytes is lower than the {theirs} bytes of replica {peer}; \
+         raise the limit on this peer"
+    )]
     Limit {
-        /// The name of that peer.
+        /// The name of the other peer.
         peer: String,
-        /// How much it may hold.
+        /// The size limit of the other peer in bytes.
         theirs: u64,
-        /// How much this one may.
+        /// The size limit of this peer in bytes.
         ours: usize,
     },
-    /// A snapshot can't be taken up. Nothing is held.
-    #[error("{}: {error}", path.display())]
+    /// The namespace was not opened because its snapshot could not be restored.
+    #[error("cannot restore snapshot {}: {error}", path.display())]
     Snapshot {
-        /// The file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason the file could not be read.
         #[source]
         error: io::Error,
     },
-    /// A value can't live for so long. Nothing was changed.
-    #[error("a time to live of {ttl:?} is out of range: at most {max:?}")]
+    /// The time to live is too long. Nothing was changed.
+    #[error("time to live of {ttl:?} is too long; the limit is {max:?}")]
     Ttl {
-        /// What was asked for.
+        /// The requested time to live.
         ttl: Duration,
-        /// The longest there can be.
+        /// The maximum time to live.
         max: Duration,
     },
-    /// It could not be published; nothing was changed.
+    /// The write could not be published. Nothing was changed.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// The mesh was left, or its loop has ended. A write that was under way may reach others or not.
-    #[error("the mesh has left: what it held is no longer kept up to date")]
+    /// This peer has left the mesh, or its event loop has stopped.
+    ///
+    /// A write that was in flight may or may not reach other replicas.
+    #[error("this peer has left the mesh, so its replica no longer receives updates")]
     Over,
 }

@@ -1,4 +1,4 @@
-//! The public handle of a held namespace.
+//! The public handle of a replicated namespace.
 
 use std::fmt;
 use std::slice;
@@ -31,12 +31,16 @@ pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
     pub(super) place: Place,
 }
 
-/// A namespace whose values the mesh itself holds: there is no store behind it. Every peer that has opened it has
-/// all of them, in memory. Cheap to clone; with the last handle this peer lets go of them.
+/// A key-value namespace that is replicated in memory on every peer that opens it.
 ///
-/// A write shows on this peer when its future ends, and on the others within moments. Of two writes of a key that
-/// knew nothing of each other one stays, the same everywhere. What was deleted does not come back. When the last
-/// peer that holds the namespace ends, its values are gone.
+/// There is no backing store. Reads are local. A write is visible on this peer when its future
+/// completes, and reaches other replicas asynchronously. By default, concurrent writes to a key
+/// resolve by last-writer-wins on wall-clock time, with the same winner on every replica. Deleted
+/// values do not reappear.
+///
+/// The handle is cheap to clone. Dropping the last handle discards this peer's replica. When the
+/// last replica stops, the values are lost unless you saved a [snapshot](Self::snapshot). See
+/// `docs/guide/replicated-values.md`.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -49,6 +53,7 @@ pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
+#[doc(alias = "Held")]
 pub struct Replicated<V: Clone + Send + Sync + 'static> {
     inner: Arc<Inner<V>>,
 }
@@ -64,10 +69,13 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         Self { inner }
     }
 
-    /// The value of `key`. Never waits, and asks no other peer.
+    /// Returns the value of `key` from the local replica, without waiting for other peers.
     ///
     /// # Errors
-    /// [`ReplicatedError::Decode`] when what is there was written by another program, [`ReplicatedError::Over`].
+    ///
+    /// - [`ReplicatedError::Decode`] if the codec cannot decode the value.
+    /// - [`ReplicatedError::Merge`] if the merge function panics.
+    /// - [`ReplicatedError::Over`] if the mesh has shut down.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicatedError> {
         let key = key.as_ref();
         match self.inner.ready.get(key) {
@@ -95,10 +103,13 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         Ok(Some(value))
     }
 
-    /// What `read` makes of the value of `key`, without copying it: see [`Cache::with`].
+    /// Calls `read` with a reference to the value of `key` and returns its result.
+    ///
+    /// Avoids cloning a value that is already decoded. See [`Cache::with`].
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    ///
+    /// Same as [`get`](Self::get).
     pub fn with<R>(
         &self,
         key: impl AsRef<[u8]>,
@@ -112,8 +123,12 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         }
     }
 
-    /// Sets the value of `key`, or merges it into what is there, where the namespace
-    /// [joins](crate::ReplicatedBuilder::join) or [folds](crate::ReplicatedBuilder::fold) values. Nothing happens until it is awaited.
+    /// Sets the value of `key`.
+    ///
+    /// If the namespace uses [`join`](crate::ReplicatedBuilder::join) or
+    /// [`fold`](crate::ReplicatedBuilder::fold), merges `value` into the current value instead. The
+    /// write starts when it is awaited.
+    #[doc(alias("insert", "put"))]
     pub fn set(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
         let inner = &*self.inner;
         let is_fold = match &inner.merge {
@@ -134,8 +149,10 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         inner.write(key.as_ref(), Ok(What::Shares(Shares::new(make))))
     }
 
-    /// Sets the value of `key`, and merges nothing: of what this peer shows, nothing stays. Nothing happens until it
-    /// is awaited.
+    /// Replaces the value of `key` without merging.
+    ///
+    /// Discards all contributions to the value that this peer has seen. The write starts when it is
+    /// awaited.
     pub fn reset(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
         let value = self.inner.codec.encode(value).map_err(ReplicatedError::Encode);
         let what = value.map(|value| match self.inner.merge {
@@ -145,8 +162,11 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         self.inner.write(key.as_ref(), what)
     }
 
-    /// Deletes `key`, whether it has a value or not. What others add to a value at the same time stays. Nothing
-    /// happens until it is awaited.
+    /// Deletes `key`. Deleting a missing key is not an error.
+    ///
+    /// In a namespace that merges values, concurrent contributions of other peers survive. The
+    /// write starts when it is awaited.
+    #[doc(alias = "remove")]
     pub fn delete(&self, key: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
         let what = match self.inner.merge {
             Merge::Newest => What::Delete,
@@ -155,16 +175,19 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         self.inner.write(key.as_ref(), Ok(what))
     }
 
-    /// Deletes all that is there. Nothing happens until it is awaited.
+    /// Deletes all keys on all replicas. The write starts when it is awaited.
     pub fn clear(&self) -> ReplicatedWrite<'_> {
         self.inner.write(&[], Ok(What::Clear))
     }
 
-    /// Deletes each key whose value was set with this [tag](ReplicatedWrite::tag), as far as it is here, and returns how
-    /// many. It looks at all values, which takes a tenth of a second for a million.
+    /// Deletes the keys that have this [tag](ReplicatedWrite::tag) and returns their number.
+    ///
+    /// Scans the whole local replica. Tagged values that have not reached this peer are not
+    /// deleted.
     ///
     /// # Errors
-    /// [`ReplicatedError`]. Some keys may be deleted, and the rest is not.
+    ///
+    /// Fails if a deletion fails; see [`ReplicatedWrite`]. Some keys may already be deleted.
     pub async fn delete_tag(&self, tag: impl AsRef<[u8]>) -> Result<usize, ReplicatedError> {
         let (inner, tag) = (&*self.inner, tag.as_ref());
         let (map, mut deleted) = (inner.place.map()?, 0);
@@ -182,13 +205,19 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         Ok(deleted)
     }
 
-    /// Changes the value of `key` by what it is: `change` is given the old one and returns the new one, or none to
-    /// delete it. The time that the value has left stays, and its tags do. It is called again when another write of
-    /// this peer came between. A write of another peer that comes at the same time is not seen: then one of the two
-    /// stays, or both are merged.
+    /// Updates the value of `key` with a function and returns the new value.
+    ///
+    /// `change` receives the current value and returns the new one, or `None` to delete the key.
+    /// The value keeps its tags and remaining time to live. If the key changes on this peer in the
+    /// meantime, `change` is called again.
+    ///
+    /// The update is atomic on this peer only. It does not see a concurrent write on another peer:
+    /// one of the two wins, or both are merged.
     ///
     /// # Errors
-    /// [`ReplicatedError`]. Nothing was changed, but for [`ReplicatedError::Over`].
+    ///
+    /// Fails like [`get`](Self::get) and [`ReplicatedWrite`]. Nothing was changed, except possibly
+    /// after [`ReplicatedError::Over`].
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,
@@ -209,10 +238,13 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         }
     }
 
-    /// What this peer showed for `key`, the newest first, as far as its [history](crate::ReplicatedBuilder::history) goes.
+    /// Returns the versions of `key` that this peer has retained, newest first.
+    ///
+    /// The result is empty unless [history](crate::ReplicatedBuilder::history) is enabled.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    ///
+    /// Same as [`get`](Self::get).
     pub fn history(&self, key: impl AsRef<[u8]>) -> Result<Vec<Past<V>>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
         let history = inner.place.map()?.history();
@@ -224,11 +256,12 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         versions.unwrap_or_default().iter().map(read).collect()
     }
 
-    /// What `key` was at a moment, by the calendars of those who wrote it.
+    /// Returns the value that `key` had at `time`, according to the writers' wall clocks.
     ///
     /// # Errors
-    /// [`ReplicatedError::Forgotten`] when the [history](crate::ReplicatedBuilder::history) does not go back so far, and those of
-    /// [`get`](Self::get).
+    ///
+    /// Returns [`ReplicatedError::Forgotten`] if the [history](crate::ReplicatedBuilder::history)
+    /// is disabled or does not reach back to `time`. Otherwise fails like [`get`](Self::get).
     pub fn at(
         &self,
         key: impl AsRef<[u8]>,
@@ -252,28 +285,35 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         inner.read(&found)
     }
 
-    /// What there is to know of a value beside itself.
+    /// Returns the metadata of the value of `key`, or `None` if there is no value.
     ///
     /// # Errors
-    /// [`ReplicatedError::Over`].
+    ///
+    /// Returns [`ReplicatedError::Over`] if called in a forked child process.
     pub fn meta(&self, key: impl AsRef<[u8]>) -> Result<Option<ReplicatedMeta>, ReplicatedError> {
         let entries = self.inner.find(key.as_ref())?;
         Ok(ReplicatedMeta::of(&entries, self.inner.place.now()))
     }
 
-    /// All keys that begin with `prefix`, and their values, a few at a time and in no order of use. What is written
-    /// meanwhile may be in it or not.
+    /// Returns an iterator over batches of the entries whose keys start with `prefix`.
+    ///
+    /// The order is unspecified. Writes made during the iteration may or may not be included.
     pub fn pages(&self, prefix: impl AsRef<[u8]>) -> Pages<V> {
         Pages { inner: Arc::clone(&self.inner), prefix: prefix.as_ref().into(), leaf: 0 }
     }
 
-    /// As [`pages`](Self::pages), one by one.
+    /// Returns an iterator over the entries whose keys start with `prefix`.
+    ///
+    /// This is [`pages`](Self::pages), flattened.
+    #[doc(alias = "iter")]
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> std::iter::Flatten<Pages<V>> {
         self.pages(prefix).flatten()
     }
 
-    /// What this peer holds now, to be written to a file: there it outlives all holders, and
-    /// [`ReplicatedBuilder::restore`](crate::ReplicatedBuilder::restore) takes it up.
+    /// Prepares a snapshot of this replica, to be written with [`Snapshot::write_to`].
+    ///
+    /// A snapshot file preserves the values when all replicas stop. Load it with
+    /// [`ReplicatedBuilder::restore`](crate::ReplicatedBuilder::restore).
     ///
     /// ```no_run
     /// # async fn example(carts: weft::Replicated<String>) -> Result<(), Box<dyn std::error::Error>> {
@@ -283,7 +323,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// ```
     ///
     /// # Errors
-    /// [`ReplicatedError::Over`].
+    ///
+    /// Returns [`ReplicatedError::Over`] if the mesh has shut down.
     pub async fn snapshot(&self) -> Result<Snapshot, ReplicatedError> {
         let Place { opened, publisher, registry } = &self.inner.place;
         self.inner.check(&opened.space.standing.borrow())?;
@@ -292,19 +333,19 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         Ok(Snapshot { opened, noted, hasher: publisher.hasher().clone(), time })
     }
 
-    /// Entries that take memory; what expired may count for some seconds more.
+    /// Returns the number of entries in memory. Expired entries may count for a few more seconds.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.place.space().map.len()
     }
 
-    /// Whether there is nothing.
+    /// Returns `true` if [`len`](Self::len) is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How it stands.
+    /// Returns the synchronisation state and statistics of this replica.
     #[must_use]
     pub fn state(&self) -> ReplicatedState {
         self.inner.place.space().state()
@@ -322,7 +363,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         self.inner.ready.questions()
     }
 
-    /// The namespace's name.
+    /// Returns the name of the namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.inner.place.space().name.as_str()
@@ -332,7 +373,9 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
 /// Some keys, and their values or why they can't be read.
 type Page<V> = Vec<(Vec<u8>, Result<V, ReplicatedError>)>;
 
-/// Keys with a prefix, and their values, a few at a time; from [`Replicated::pages`].
+/// An iterator over batches of keys and values, returned by [`Replicated::pages`].
+///
+/// Each value is a `Result`, so a value that cannot be decoded does not end the iteration.
 pub struct Pages<V: Clone + Send + Sync + 'static> {
     inner: Arc<Inner<V>>,
     prefix: Box<[u8]>,

@@ -1,4 +1,4 @@
-//! What a holder showed before: the last versions of each key, within a budget of bytes.
+//! Version history: the latest versions of each key, within a memory budget.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::AtomicUsize;
@@ -11,13 +11,13 @@ use super::map::{ENTRY_BYTES, Entry};
 /// Moments at which all was deleted that are kept in mind.
 const CLEARS_MAX: usize = 64;
 
-/// What a key was, from [`Replicated::history`](crate::Replicated::history).
+/// A version of a key, returned by [`Replicated::history`](crate::Replicated::history).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Past<V> {
-    /// None where it was deleted.
+    /// The value, or `None` if this version is a deletion.
     pub value: Option<V>,
-    /// When that was written, by the writer's calendar.
+    /// The time of the write, on the writer's wall clock.
     pub written_at: SystemTime,
 }
 

@@ -1,8 +1,8 @@
-//! The held namespaces of a process, on the side of the mesh's loop.
+//! Event-loop state of all replicated namespaces in a process.
 //!
-//! In: writes of applications, off the publish queue; records as they are numbered and as they arrive; what other
-//! holders say. Out: the values, in each namespace's map, where any thread reads them. A write shows here once it
-//! has its number, like everybody else's, and then its writer is told.
+//! Applies local writes, remote records and messages from other replicas to each namespace's map,
+//! which any thread can read. A local write is applied once it has a sequence number, like a remote
+//! one, and its writer is notified afterwards.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

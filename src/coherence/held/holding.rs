@@ -1,10 +1,10 @@
-//! One held namespace, on the side of the mesh's loop: who else holds it, what its values reflect, and when to
-//! compare with whom.
+//! Event-loop state of one replicated namespace: replicas, causal context, anti-entropy schedule.
 //!
-//! A holder is *whole* once it has taken over what a whole one had. Where none is whole, the first of them in the
-//! order of their ids is, when all live members have said what they hold. It compares with another one when it may
-//! have missed something: when records are gone that nobody has, when one comes that was whole before, and else
-//! every few seconds, in turn.
+//! A replica is synchronised (`Whole`) once it has copied from a synchronised one. If there is
+//! none, the first replica in ID order becomes synchronised once all live members have announced
+//! their namespaces. A replica runs anti-entropy when it may have missed writes (records are
+//! unrecoverable, or a previously synchronised replica appears), and otherwise every few seconds
+//! with each other replica in turn.
 
 mod apply;
 mod copies;
@@ -439,7 +439,7 @@ impl Holding {
                 other,
                 theirs,
                 ours,
-                "a peer writes values in another way"
+                "another replica uses a different codec or merge function"
             );
             Standing::Disagrees { peer, terms }
         } else if is_whole && limit > u64::try_from(self.space.limit).unwrap_or(u64::MAX) {

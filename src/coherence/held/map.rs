@@ -1,13 +1,13 @@
-//! The values of one namespace, as bytes, in the order of their keys' hashes.
+//! Storage of one replicated namespace: encoded values, ordered by key hash and split into leaves.
 //!
-//! In: writes with their versions, from the mesh's loop alone; and what another holder has. Out: values to any
-//! thread, parts to other holders, and a print of each leaf, by which two holders find where they differ.
+//! Only the event loop writes, applying versioned writes and anti-entropy results. Any thread can
+//! read. Each leaf has a fingerprint, which two replicas compare to find where they differ.
 //!
-//! What was deleted, or has expired, is kept in mind for a minute without its value: older writes that come late
-//! lose against it. Nothing rests on that: see `seen`.
+//! A deleted or expired value leaves a tombstone for one minute, so that older writes that arrive
+//! late lose against it. Correctness does not depend on tombstones: see `seen`.
 //!
-//! A leaf is locked for as long as it takes to look one key up or to walk its entries, and nothing foreign runs
-//! under it.
+//! A leaf is locked only to look up one key or walk its entries. No application code runs under
+//! the lock.
 
 use std::cmp::Ordering::{Greater, Less};
 use std::mem;

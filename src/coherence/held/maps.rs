@@ -1,4 +1,4 @@
-//! Keys that have fields with a value each.
+//! Replicated maps and sets: keys with independently written fields.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,17 +11,19 @@ use super::share::{field_of, hash_of, hashes_of};
 use super::space::ReplicatedState;
 use super::write::{Made, ReplicatedWrite, Shares, What};
 
-/// A [held](crate::Replicated) namespace whose keys have fields with a value each, from
-/// [`ReplicatedBuilder::open_maps`](crate::ReplicatedBuilder::open_maps): maps, and sets if the values are `()`. Peers write the
-/// fields of one key independently, and each write travels alone, however many there are. Cheap to clone.
+/// A [replicated](crate::Replicated) namespace in which each key holds a map from fields to values.
 ///
-/// What is removed is what this peer shows. So of a field that one peer removes while another one sets it, the new
-/// value stays; and of two that are set at the same time, the newer one.
+/// Created by [`ReplicatedBuilder::open_maps`](crate::ReplicatedBuilder::open_maps). Use `()` as
+/// the value type for sets. Peers write the fields of a key independently, and a write sends only
+/// the field that changed. The handle is cheap to clone.
+///
+/// Each map is an observed-remove CRDT: a removal affects only the writes that this peer has seen,
+/// so a concurrent `set` wins over it. Concurrent writes to one field resolve by last-writer-wins.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let mesh = weft::Mesh::standalone("shop").start().await?;
-/// let followers = mesh.held::<()>("followers", weft::Raw).open_maps().await?;
+/// let followers = mesh.replicated::<()>("followers", weft::Raw).open_maps().await?;
 /// followers.set("ann", "bob", &()).await?;
 /// followers.set("ann", "eve", &()).await?;
 /// followers.remove("ann", "bob").await?;
@@ -30,6 +32,7 @@ use super::write::{Made, ReplicatedWrite, Shares, What};
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
+#[doc(alias = "HeldMaps")]
 pub struct ReplicatedMaps<V: Clone + Send + Sync + 'static> {
     inner: Arc<Inner<V>>,
 }
@@ -45,10 +48,12 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
         Self { inner }
     }
 
-    /// The value of a field. Never waits, and asks no other peer.
+    /// Returns the value of a field from the local replica, without waiting for other peers.
     ///
     /// # Errors
-    /// [`ReplicatedError::Decode`] when what is there was written by another program, [`ReplicatedError::Over`].
+    ///
+    /// Returns [`ReplicatedError::Decode`] if the codec cannot decode the value, or
+    /// [`ReplicatedError::Over`] if the mesh has shut down.
     pub fn get(
         &self,
         key: impl AsRef<[u8]>,
@@ -62,10 +67,11 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
         newest.max_by_key(|entry| entry.stamp).map(|entry| self.read(entry)).transpose()
     }
 
-    /// All fields of a key, and their values.
+    /// Returns all fields of `key` with their values.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    ///
+    /// Same as [`get`](Self::get).
     pub fn fields(&self, key: impl AsRef<[u8]>) -> Result<BTreeMap<Vec<u8>, V>, ReplicatedError> {
         let key = key.as_ref();
         let mut entries = self.find(key, hashes_of(self.inner.place.publisher.hash(key).0))?;
@@ -75,7 +81,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
         entries.iter().map(read).collect()
     }
 
-    /// Sets a field of a key. Nothing happens until it is awaited.
+    /// Sets a field of `key`. The write starts when it is awaited.
     pub fn set(
         &self,
         key: impl AsRef<[u8]>,
@@ -87,23 +93,23 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
         self.inner.write(key.as_ref(), what)
     }
 
-    /// Removes a field of a key. Nothing happens until it is awaited.
+    /// Removes a field of `key`. The write starts when it is awaited.
     pub fn remove(&self, key: impl AsRef<[u8]>, field: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
         self.inner.write(key.as_ref(), Ok(instead_of(field.as_ref().to_vec(), None)))
     }
 
-    /// Deletes a key, with all its fields. Nothing happens until it is awaited.
+    /// Deletes all fields of `key` that this peer has seen. The write starts when it is awaited.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
         let all = Shares { field: None, ..Shares::instead_of_all(None) };
         self.inner.write(key.as_ref(), Ok(What::Shares(all)))
     }
 
-    /// Deletes all that is there. Nothing happens until it is awaited.
+    /// Deletes all keys on all replicas. The write starts when it is awaited.
     pub fn clear(&self) -> ReplicatedWrite<'_> {
         self.inner.write(&[], Ok(What::Clear))
     }
 
-    /// How it stands.
+    /// Returns the synchronisation state and statistics of this replica.
     #[must_use]
     pub fn state(&self) -> ReplicatedState {
         self.inner.place.space().state()

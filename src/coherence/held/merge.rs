@@ -1,4 +1,4 @@
-//! How several writes of one key become one value.
+//! Conflict resolution: last-writer-wins and application-defined merge functions.
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -46,9 +46,10 @@ impl<V> Merge<V> {
     }
 }
 
-/// Whether a function joins values as [`ReplicatedBuilder::join`](crate::ReplicatedBuilder::join) needs it: in any order, and as
-/// often as they come, with the same outcome. Tries it with each three of `values`, so give it a few dozen of all
-/// sorts: those that a property test makes up, for one.
+/// Checks that `join` is idempotent, commutative and associative on the sample `values`.
+///
+/// [`ReplicatedBuilder::join`](crate::ReplicatedBuilder::join) requires these properties. The check
+/// tries every triple of values, so pass a few dozen varied ones, for example from a property test.
 ///
 /// ```
 /// assert!(weft::check_join(&[1, 5, 7], u32::max).is_ok());
@@ -57,7 +58,8 @@ impl<V> Merge<V> {
 /// ```
 ///
 /// # Errors
-/// Which law does not hold, and for which values.
+///
+/// Returns a message that names the violated property and the values that violate it.
 pub fn check_join<V: Clone + Debug + PartialEq>(
     values: &[V],
     join: impl Fn(V, V) -> V,
@@ -65,18 +67,20 @@ pub fn check_join<V: Clone + Debug + PartialEq>(
     let join = |a: &V, b: &V| join(a.clone(), b.clone());
     for a in values {
         if join(a, a) != *a {
-            return Err(format!("{a:?} joined with itself is {:?}", join(a, a)));
+            return Err(format!("not idempotent: {a:?} joined with itself is {:?}", join(a, a)));
         }
         for b in values {
             let (ab, ba) = (join(a, b), join(b, a));
             if ab != ba {
-                return Err(format!("{a:?} and {b:?} are {ab:?}, but {ba:?} the other way round"));
+                return Err(format!(
+                    "not commutative: {a:?} and {b:?} join to {ab:?}, but to {ba:?} in reverse order"
+                ));
             }
             for c in values {
                 let (left, right) = (join(&ab, c), join(a, &join(b, c)));
                 if left != right {
                     return Err(format!(
-                        "{a:?}, {b:?} and {c:?} are {left:?} when the first two are joined first, else {right:?}"
+                        "not associative: {a:?}, {b:?} and {c:?} join to {left:?} when the first two are joined first, otherwise to {right:?}"
                     ));
                 }
             }

@@ -1,4 +1,4 @@
-//! What there is to know of a value beside itself.
+//! Metadata of replicated values.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,15 +7,15 @@ use weft_proto::id::Origin;
 use super::history::time_of;
 use super::map::{Entry, NEVER, tags_of};
 
-/// A record, as [`Applied`](crate::Applied) names it.
+/// Identifies a record in the mesh, in the same terms as [`Applied`](crate::Applied).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(clippy::exhaustive_structs, reason = "nothing else tells records apart")]
 pub struct RecordId {
-    /// The id of the peer that wrote it.
+    /// The ID of the peer that published the record.
     pub peer: u64,
-    /// Which life of that peer it was.
+    /// The generation of that peer, which increases when it restarts.
     pub boot: u64,
-    /// The record's number in that life.
+    /// The sequence number of the record within that generation.
     pub seq: u64,
 }
 
@@ -26,20 +26,23 @@ impl RecordId {
     }
 }
 
-/// Where a held value comes from, and how long it lives; from [`Replicated::meta`](crate::Replicated::meta). When it was read last
-/// nobody notes: a read writes nothing.
+/// Metadata of a replicated value, returned by [`Replicated::meta`](crate::Replicated::meta).
+///
+/// There is no last-access time, because reads are not recorded.
+#[doc(alias = "HeldMeta")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicatedMeta {
-    /// When it was written last, by the writer's calendar.
+    /// The time of the last write, on the writer's wall clock.
     pub written_at: SystemTime,
-    /// The record that set it; of a merged value one of each writer. Together they are the value's vector clock.
+    /// The record that set the value, or one record per writer for a merged value. Together they
+    /// form the value's vector clock.
     pub records: Vec<RecordId>,
-    /// How long it lives yet; for ever, if there is none.
+    /// The remaining time to live, or `None` if the value does not expire.
     pub ends_in: Option<Duration>,
-    /// What it was [tagged](crate::ReplicatedWrite::tag) with.
+    /// The [tags](crate::ReplicatedWrite::tag) of the value.
     pub tags: Vec<Vec<u8>>,
-    /// Bytes of the value as it travels.
+    /// The encoded size of the value in bytes.
     pub bytes: usize,
 }
 

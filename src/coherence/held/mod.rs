@@ -1,32 +1,33 @@
-//! Replicated namespaces: values that live in the mesh, with no store behind it.
+//! Replicated namespaces: values stored in the mesh itself, with no backing store.
 //!
-//! In: writes of applications, and of other peers as records of the mesh's streams. Out: the same values on every
-//! peer that holds the namespace. Records are numbered, logged, repaired and relayed as all are; what is left to do
-//! here is to agree on what stays of several writes, and to copy what a holder missed.
+//! Every peer that opens a namespace is a full replica. Writes travel as ordinary records, which
+//! the mesh numbers, logs, repairs and relays. This module adds conflict resolution
+//! (last-writer-wins or a CRDT merge) and anti-entropy, which copies the values a replica missed.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! | --- | --- |
-//! | `handle` | [`Replicated`]: what applications call |
-//! | `builder` | [`ReplicatedBuilder`]: how it is set up and opened |
-//! | `codec` | how values become bytes |
-//! | `change` | a write on its way to the loop |
-//! | `space` | what handles and loop share |
-//! | `merge` | how several writes become one value |
-//! | `share` | what each writer has given to it |
+//! | `handle` | [`Replicated`], the public handle |
+//! | `builder` | [`ReplicatedBuilder`]: configuration and opening |
+//! | `codec` | Value serialization |
+//! | `write` | [`ReplicatedWrite`]: write options and publishing |
+//! | `change` | A queued write and its completion channel |
+//! | `space` | State shared between handles and the event loop |
+//! | `merge` | Conflict resolution strategies |
+//! | `share` | Per-writer CRDT state |
 //! | `maps` | [`ReplicatedMaps`]: keys with fields |
-//! | `map` | the values, in the order of their keys' hashes |
-//! | `history` | what keys were before |
-//! | `meta` | what there is to know of a value beside itself |
-//! | `pieces` | texts that are too long for one record |
-//! | `seen` | which records they reflect |
-//! | `holder` | the loop's side of all held namespaces |
-//! | `holding` | of one: who else holds it, and when to compare |
-//! | `round` | comparing with another holder |
-//! | `serve` | answering one that compares |
-//! | `distant` | comparing with a holder in another region |
-//! | `says` | what holders say to one another, as bytes |
-//! | `snapshot` | what a holder has, in a file |
-//! | `error` | errors |
+//! | `map` | Storage, ordered by key hash |
+//! | `history` | Previous versions of keys |
+//! | `meta` | Value metadata |
+//! | `pieces` | Reassembly of values that span several records |
+//! | `seen` | Causal context |
+//! | `holder` | Event-loop state of all replicated namespaces |
+//! | `holding` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
+//! | `round` | Anti-entropy, requesting side |
+//! | `serve` | Anti-entropy, responding side |
+//! | `distant` | Anti-entropy between regions |
+//! | `says` | Wire format of messages between replicas |
+//! | `snapshot` | Snapshot files |
+//! | `error` | Errors |
 
 mod builder;
 mod change;

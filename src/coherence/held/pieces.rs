@@ -1,4 +1,4 @@
-//! Texts that are too long for one record, as far as their pieces have arrived.
+//! Reassembly of values that are too large for one record and arrive in fragments.
 
 use weft_proto::id::Origin;
 use weft_proto::wire::value::ValueChange;

@@ -1,9 +1,10 @@
-//! A round: a holder takes over what another one has and it lacks, and lets go of what that one knows to be gone.
+//! One anti-entropy round: copies missing values from another replica and removes deleted ones.
 //!
-//! First it asks which records the other's values reflect, and then for the values: what is absent there and was
-//! seen has been deleted. In this order, since the other goes on writing. If it has values itself, it compares
-//! prints first, and asks for those leaves alone that differ. Hashes that are dealt with are noted, so a question
-//! whose answer got lost, in whole or in part, is one for the rest.
+//! The requester fetches the other replica's causal context first and its values second, because
+//! that replica keeps accepting writes. A value that is in the context but absent was deleted. A
+//! requester that already has values compares leaf fingerprints and fetches only the leaves that
+//! differ. It records completed hash ranges, so a retry after a lost response asks only for the
+//! rest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What holders of values say to one another, as bytes (W-70).
+//! Wire format of messages between replicas (W-70).
 //!
-//! Each message is about one namespace and fits a packet. Any may get lost: questions are repeated, and what has
-//! been told of the values stands for itself.
+//! Each message concerns one namespace and fits in one packet. Any message may be lost: requests
+//! are retried, and each response can be applied on its own.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! Which records the values of a holder reflect: what they set is there, or something that came after it is, or
-//! nothing, because that was deleted.
+//! Causal context of a replica: the records whose effect its values reflect.
 //!
-//! So of two holders, the one that lacks a value and has seen its record knows that it is gone. Too little here
-//! is safe: at worst a deleted value comes back until somebody who remembers is met. Too much loses values.
+//! Anti-entropy uses it to distinguish a deleted value from one that never arrived: a replica that
+//! has seen the record but lacks the value knows that it was deleted. An incomplete context is
+//! safe, since at worst a deleted value reappears until the next round with a replica that knows of
+//! the deletion. A context that claims too much loses values.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};

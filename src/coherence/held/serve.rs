@@ -1,4 +1,4 @@
-//! What a holder tells another one that asks: parts of what it has, each as much as fits a packet.
+//! The responding side of anti-entropy: serves a replica's contents in packet-sized parts.
 
 use weft_proto::wire::value::RecordRanges;
 

@@ -1,8 +1,8 @@
-//! Shares: what each writer has given to a value that several write together.
+//! Per-writer CRDT state ("shares") of merged values and maps.
 //!
-//! A share is an entry beside the others of its key, told apart by its writer and, where keys have fields, by its
-//! field. Whoever writes names the shares that it takes the place of, by their records. So what it had not seen
-//! stays, in whatever order the records arrive, and no clock has a say in it.
+//! A share is one of the entries of a key, identified by its writer and, in maps, its field. A
+//! write lists the records of the shares it replaces (observed-remove). Shares that the writer had
+//! not seen survive regardless of arrival order and clocks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,11 @@
-//! Snapshots: what a holder has, in a file, so that it outlives all holders.
+//! Snapshot files, which preserve a replica's values when all replicas stop.
 //!
-//! A snapshot is a holder that was cut off when it was made: it knows what its values reflect, so whoever takes it
-//! up compares with the others like everybody who comes back, and nothing that was deleted meanwhile returns.
+//! A snapshot includes the causal context, so a restored replica behaves like one that was
+//! partitioned when the snapshot was taken. It catches up by anti-entropy, and values deleted in
+//! the meantime do not reappear.
 //!
-//! The first byte of each [block](super::super::blocks) says what it is: 0 the head, 1 ranges that were seen, 2 entries as they
-//! travel, 3 the end.
+//! The first byte of each [block](super::super::blocks) is its type: 0 header, 1 ranges of the
+//! causal context, 2 entries in wire format, 3 trailer.
 
 use std::io;
 use std::path::Path;
@@ -32,9 +33,12 @@ pub(super) struct Noted {
     pub(super) greatest: u64,
 }
 
-/// What a holder has, ready to be written to a file; from [`Replicated::snapshot`](crate::Replicated::snapshot).
+/// A snapshot of a replica that is ready to be written to a file.
+///
+/// Created by [`Replicated::snapshot`](crate::Replicated::snapshot). It does not copy the values,
+/// so the file may include later writes.
 #[derive(Debug)]
-#[must_use = "nothing is written until `write_to`"]
+#[must_use = "the snapshot is not saved until you call `write_to`"]
 pub struct Snapshot {
     pub(super) opened: Arc<Opened>,
     pub(super) noted: Noted,
@@ -43,19 +47,24 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// A number that is another one when values have changed: whoever writes regularly may leave out what is the
-    /// same as the last time.
+    /// Returns a fingerprint that changes when the values change.
+    ///
+    /// A periodic save can skip [`write_to`](Self::write_to) if the fingerprint is unchanged.
+    #[doc(alias("fingerprint", "checksum"))]
     #[must_use]
     pub fn print(&self) -> u64 {
         let map = &self.opened.space.map;
         (0..LEAVES).fold(self.noted.greatest, |all, leaf| mix(all ^ map.print(leaf)))
     }
 
-    /// Writes the file, and returns how many values it has. If that fails, or the process ends meanwhile, the one
-    /// that was there stays. Only its owner can read it. It blocks the thread for as long as the disk takes.
+    /// Writes the snapshot to `path` and returns the number of values written.
+    ///
+    /// The file is replaced atomically: if the write fails or the process exits, the previous file
+    /// remains. Only the owner can read the file. This method blocks on disk I/O.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    ///
+    /// Returns any error from the file system.
     pub fn write_to(&self, path: impl AsRef<Path>) -> io::Result<u64> {
         // One after the other: both would write to the same place.
         let _alone = self.opened.space.saving.lock().unwrap_or_else(PoisonError::into_inner);
@@ -113,7 +122,7 @@ pub(super) fn restore(
     (map, terms): (&Map, &str),
     now: u64,
 ) -> io::Result<Noted> {
-    let cut = |_| odd("it ends too early, or has other bytes than were written");
+    let cut = |_| odd("the file is truncated or corrupt");
     let mut blocks = Blocks::open(path, MAGIC, hasher)?;
     let (mut noted, mut passed, mut count) = (Noted::default(), Duration::ZERO, 0);
     let mut has_head = false;
@@ -130,13 +139,15 @@ pub(super) fn restore(
                 noted.greatest = noted.greatest.max(cleared);
                 if reader.rest() != terms.as_bytes() {
                     let theirs = String::from_utf8_lossy(reader.rest()).into_owned();
-                    return Err(odd(&format!("its values were written as {theirs:?}")));
+                    return Err(odd(&format!(
+                        "the file was written with a different codec or merge function, {theirs:?}"
+                    )));
                 }
                 has_head = true;
             }
             1 if has_head => {
                 let ranges = RecordRanges::read(reader.rest());
-                let ranges = ranges.ok_or_else(|| odd("it has other bytes than were written"))?;
+                let ranges = ranges.ok_or_else(|| odd("the file is corrupt"))?;
                 ranges.ranges().for_each(|range| noted.seen.insert(range));
             }
             2 if has_head => {
@@ -150,7 +161,7 @@ pub(super) fn restore(
                 }
             }
             3 if has_head && reader.u64().map_err(cut)? == count => return Ok(noted),
-            _ => return Err(odd("it has other bytes than were written")),
+            _ => return Err(odd("the file is corrupt")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the handles of a held namespace share with the mesh's loop, and the namespaces of a process.
+//! State shared between handles and the event loop, and the table of open replicated namespaces.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -28,26 +28,30 @@ pub(super) enum Standing {
     Over,
 }
 
-/// How a held namespace stands on this peer.
+/// The synchronisation state and statistics of a replicated namespace on this peer.
+#[doc(alias = "HeldState")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicatedState {
-    /// It has all that the other holders have, as far as it knows.
+    /// Whether this replica is synchronised: as far as it knows, it has all values of the others.
+    #[doc(alias = "is_synchronised")]
     pub is_whole: bool,
-    /// Entries that take memory; what expired may count for some seconds more.
+    /// The number of entries in memory. Expired entries may count for a few more seconds.
     pub entries: usize,
-    /// Bytes of keys and values, with 120 for each entry.
+    /// The size of all keys and values in bytes, plus 120 bytes per entry.
     pub bytes: usize,
-    /// How many it may hold.
+    /// The size limit in bytes.
     pub limit: usize,
-    /// Other live peers that hold it.
+    /// The number of other live replicas.
+    #[doc(alias = "replicas")]
     pub holders: u64,
-    /// Writes of others that one of this peer has won against, where neither had seen the other. Only the winner's peer counts
-    /// them; values that are merged have none.
+    /// The number of remote writes that lost against a concurrent write of this peer.
+    ///
+    /// Only the winning peer counts a conflict. Merged values have no conflicts.
     pub conflicts: u64,
-    /// Writes that came after a newer one of their key, and changed nothing.
+    /// The number of writes that were ignored because they arrived after a newer write to the key.
     pub ignored: u64,
-    /// Bytes that the [history](crate::ReplicatedBuilder::history) takes.
+    /// The size of the [history](crate::ReplicatedBuilder::history) in bytes.
     pub history_bytes: usize,
 }
 

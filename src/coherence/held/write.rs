@@ -1,4 +1,4 @@
-//! A write of a held value, on its way into the mesh.
+//! Writes to a replicated namespace: options, validation and publishing.
 
 use std::fmt;
 use std::pin::Pin;
@@ -195,15 +195,26 @@ const COPIES_PATIENCE: Duration = Duration::from_secs(30);
 const REMOVED_MAX: usize = 1_024;
 const _: () = assert!(REMOVED_MAX * RecordRanges::RANGE_BYTES < u16::MAX as usize);
 
-/// A write of a held value. It waits while the publish queue is full, and then until this peer shows it; dropped
-/// before that, it may happen or not.
+/// A pending write to a replicated namespace. Await it to perform the write.
+///
+/// The future waits while the publish queue is full, and then until the write is visible on this
+/// peer. If it is dropped after the first poll, the write may or may not take effect.
 ///
 /// # Errors
-/// [`ReplicatedError::Encode`], [`ReplicatedError::KeyLength`], [`ReplicatedError::TooLong`], [`ReplicatedError::Full`], [`ReplicatedError::Publish`],
-/// [`ReplicatedError::Ttl`], [`ReplicatedError::Over`], and where values are merged [`ReplicatedError::Decode`] and
-/// [`ReplicatedError::Merge`]; with [`acked`](Self::acked) [`ReplicatedError::TooFewHolders`] and [`ReplicatedError::Uncopied`]. Nothing
-/// was changed, but for [`ReplicatedError::Over`] and [`ReplicatedError::Uncopied`].
-#[must_use = "nothing is written until it is awaited"]
+///
+/// Nothing was changed after these errors:
+///
+/// - [`ReplicatedError::Encode`], [`ReplicatedError::KeyLength`], [`ReplicatedError::TooLong`] or
+///   [`ReplicatedError::Ttl`] if the value, key or time to live is invalid.
+/// - [`ReplicatedError::Full`] if the namespace has reached its size limit.
+/// - [`ReplicatedError::Publish`] if a tag is invalid or the write cannot be queued.
+/// - [`ReplicatedError::Decode`] or [`ReplicatedError::Merge`] if merging fails.
+/// - [`ReplicatedError::TooFewHolders`] if there are too few replicas for [`acked`](Self::acked).
+///
+/// After [`ReplicatedError::Uncopied`] the write has taken effect, and after
+/// [`ReplicatedError::Over`] it may have.
+#[doc(alias = "HeldWrite")]
+#[must_use = "nothing is written until the write is awaited"]
 pub struct ReplicatedWrite<'a> {
     place: &'a Place,
     key: Box<[u8]>,
@@ -224,28 +235,37 @@ impl<'a> ReplicatedWrite<'a> {
         Self { place, key, lives: None, tags: Vec::new(), copies, what, expects: None }
     }
 
-    /// For how long the value lives, in whole milliseconds up to 49 days. Unless this is called, it does so for ever,
-    /// or for as long as what it is merged with. The time travels as what is left of it, so it passes alike on
-    /// peers whose clocks differ.
+    /// Sets the time to live, in whole milliseconds up to 49 days.
+    ///
+    /// By default a value does not expire, and a merged write keeps the expiry of the current
+    /// value. The remaining duration is sent instead of a deadline, so clock offsets between peers
+    /// do not affect it. Each replica counts from the moment it receives the value.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.lives = Some(ttl);
         self
     }
 
-    /// Gives the value a tag, of 1 to 256 bytes: see [`Replicated::delete_tag`](crate::Replicated::delete_tag). It can have 64.
+    /// Adds a tag for [`Replicated::delete_tag`](crate::Replicated::delete_tag).
+    ///
+    /// A tag is 1 to 256 bytes long. A value can have up to 64 tags.
     pub fn tag(mut self, tag: impl AsRef<[u8]>) -> Self {
         self.tags.push(tag.as_ref().into());
         self
     }
 
-    /// Also waits until so many other peers have it in what they hold: it survives while one of them does. Those that
-    /// hold the namespace now are asked.
+    /// Also waits until `holders` other replicas have the write.
+    ///
+    /// The write then survives as long as one of them runs. Only current replicas are asked. Fails
+    /// with [`ReplicatedError::TooFewHolders`] if there are not enough of them, and with
+    /// [`ReplicatedError::Uncopied`] after the [`timeout`](Self::timeout).
     pub const fn acked(mut self, holders: usize) -> Self {
         self.copies.0 = holders;
         self
     }
 
-    /// How long [`acked`](Self::acked) waits: 30 seconds unless this is called. Nothing is undone then.
+    /// Sets how long [`acked`](Self::acked) waits. Defaults to 30 seconds.
+    ///
+    /// A timeout does not roll the write back.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.copies.1 = timeout;
         self

@@ -1,4 +1,4 @@
-//! Settings of a cache that loads by itself.
+//! Configuration of a loading cache.
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ pub(super) struct Negative<V> {
     pub(super) ttl: Duration,
 }
 
-/// Sets up a cache that loads by itself; from [`CacheBuilder::loader`].
-#[must_use = "nothing is made before build()"]
+/// Configures a [`LoadingCache`]. Created by [`CacheBuilder::loader`].
+#[must_use = "the cache is not created until you call `build`"]
 pub struct LoadingBuilder<V> {
     cache: CacheBuilder<V>,
     loader: Box<dyn AnyLoader<V>>,
@@ -47,7 +47,10 @@ pub struct LoadingBuilder<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
-    /// Has the cache load what is missing: see [`LoadingCache`].
+    /// Sets a loader that the cache calls on a miss, making it a [`LoadingCache`].
+    ///
+    /// A loading cache requires a tokio runtime.
+    #[doc(alias = "read_through")]
     pub fn loader(self, loader: impl Loader<V>) -> LoadingBuilder<V> {
         let (soft_timeout, refresh_ahead, negative) = (None, None, None);
         let (hard_timeout, retry_after) = (HARD_TIMEOUT, RETRY_AFTER);
@@ -58,46 +61,63 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
-    /// How many loads run at a time, at least 1; any number unless set. Others wait for them, within their
-    /// [timeout](Self::hard_timeout). Keys that are loaded together count as one. A loader that fetches other keys of
-    /// this cache holds its place meanwhile: where all places are held so, they end by their timeout.
+    /// Sets the maximum number of concurrent loads. Must be at least 1. Unlimited by default.
+    ///
+    /// Lower values protect the source but make misses wait longer. The wait for a slot counts
+    /// towards the [hard timeout](Self::hard_timeout). A batch uses one slot.
+    ///
+    /// A loader that fetches other keys of this cache keeps its slot while it waits. If such loaders
+    /// occupy all slots, they block until they time out.
     pub const fn max_loads(mut self, loads: usize) -> Self {
         self.max_loads = loads;
         self
     }
 
-    /// After how long a caller takes a stale value instead of waiting further, if there is one: see
-    /// [`grace`](CacheBuilder::grace). The load goes on, and stores what it brings. Callers wait for it unless this is
-    /// set.
+    /// Sets how long a caller waits for a load before it gets a stale value, if there is one.
+    ///
+    /// The load continues and caches its result. By default, callers wait for the load to finish.
+    /// See [`grace`](CacheBuilder::grace) for keeping stale values.
     pub const fn soft_timeout(mut self, timeout: Duration) -> Self {
         self.terms.soft_timeout = Some(timeout);
         self
     }
 
-    /// How long a load may take, with all waiting; 30 s unless set. It is dropped then, and whoever waits for it has a
-    /// stale value or [`FetchError::TimedOut`](crate::FetchError::TimedOut).
+    /// Sets the time limit of a load, including any wait for a slot. Defaults to 30 seconds.
+    ///
+    /// A load that exceeds it is cancelled. Its callers get a stale value if there is one, and
+    /// otherwise [`FetchError::TimedOut`](crate::FetchError::TimedOut), or
+    /// [`FetchError::Busy`](crate::FetchError::Busy) if the load never got a slot.
     pub const fn hard_timeout(mut self, timeout: Duration) -> Self {
         self.terms.hard_timeout = timeout;
         self
     }
 
-    /// For how long a key is left alone whose load has failed, while a stale value can stand in for it; 1 s unless
-    /// set. So a source that is down is asked once in this time for each key.
+    /// Sets how long a stale value is served without a retry after a failed load. Defaults to 1
+    /// second.
+    ///
+    /// A failing source gets one request per key in this interval. Keys without a stale value are
+    /// retried on the next fetch.
     pub const fn retry_after(mut self, time: Duration) -> Self {
         self.terms.retry_after = time;
         self
     }
 
-    /// The part of its time to live, 0 to 1, after which a value that is asked for is loaded anew, while callers go on
-    /// with the old one. So a key in use never makes anybody wait. Never unless set.
+    /// Reloads values in the background before they expire. Disabled by default.
+    ///
+    /// `part` is a fraction of the time to live, from 0 to 1. A fetch after that point starts a
+    /// reload and returns the current value at once, so callers of frequently read keys do not wait
+    /// for loads.
     pub const fn refresh_ahead(mut self, part: f32) -> Self {
         self.terms.refresh_ahead = Some(part);
         self
     }
 
-    /// Has one peer load a key for all that want it. Who misses a key asks the peer whose turn it is, which has it or loads it; each
-    /// key has an order of peers of its own. A hundred services that start cold, or miss a key that was just invalidated, ask its
-    /// source once. When a peer dies as it loads, the next one does it, a second later.
+    /// Loads each key on one peer and shares the result: cluster-wide single-flight.
+    ///
+    /// Each key ranks the peers in its own order (rendezvous hashing). On a miss, a peer asks the
+    /// highest-ranked one, which returns its cached value or loads it. Peers that start cold or miss
+    /// a just-invalidated key together thus query the source once. If the loading peer dies, the
+    /// next one takes over after a second.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -109,25 +129,35 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// # Ok(()) }
     /// ```
     ///
-    /// All peers of the namespace should say so, with codecs of one [name](Codec::name): those that do are a group of their own. A
-    /// value that travels is what the other peer would return, with its tags and what is left of its time, and it is at least as new
-    /// as anything that this peer has applied. A miss costs a round trip more, and a peer that doesn't answer a second.
+    /// Enable this on all peers of the namespace, with the same [codec name](Codec::name). Only such
+    /// peers share loads. A shared value includes its tags and remaining time to live, and reflects
+    /// every invalidation that the requesting peer has applied. A miss costs an extra round trip,
+    /// and an unresponsive peer adds a second.
     ///
-    /// Each peer loads by itself what is longer than a megabyte as the codec writes it, what hangs on leases, and for some moments after
-    /// a peer has come or gone perhaps what another one loads too. An error travels as text, and for a [while](Self::retry_after) other
-    /// peers are told that the load has failed. Keys are loaded one by one, and not [together](Loader::load_many).
-    /// Asking takes half of the [hard timeout](Self::hard_timeout) at most. Where a process has several such caches of one namespace, the
-    /// last one answers.
+    /// # Limitations
+    ///
+    /// - Each peer loads a value itself if it is attached to a lease or encodes to more than a
+    ///   megabyte. Loads may also be duplicated briefly after a peer joins or leaves.
+    /// - Errors reach other peers as text. For [`retry_after`](Self::retry_after) after a failure,
+    ///   their requests for the key fail without a new load.
+    /// - Keys are loaded individually; [`Loader::load_many`] is not used.
+    /// - A peer waits for others for at most half the [hard timeout](Self::hard_timeout) and then
+    ///   loads the key itself, so set that timeout above twice the time of the slowest load.
+    /// - If a process builds several such caches for one namespace, the last one serves other peers.
+    #[doc(alias("single_flight", "stampede"))]
     pub fn once_per_cluster(mut self, codec: impl Codec<V>) -> Self {
         self.codec = Some(Box::new(codec));
         self
     }
 
-    /// The cache. To be called within a tokio runtime with timers: loads run there, as tasks.
+    /// Builds the cache. Call this inside a tokio runtime with timers enabled; loads run there.
     ///
     /// # Errors
-    /// [`CacheError`]: also [`NoRuntime`](CacheError::NoRuntime), [`MaxLoads`](CacheError::MaxLoads), and
-    /// [`RefreshAhead`](CacheError::RefreshAhead) unless that is between 0 and 1.
+    ///
+    /// - [`CacheError::NoRuntime`] if called outside a tokio runtime.
+    /// - [`CacheError::MaxLoads`] if [`max_loads`](Self::max_loads) is out of range.
+    /// - [`CacheError::RefreshAhead`] if the refresh fraction is not between 0 and 1.
+    /// - Any error of [`CacheBuilder::build`].
     pub fn build(self) -> Result<LoadingCache<V>, CacheError> {
         let Self { cache, loader, terms, max_loads, codec } = self;
         let runtime = Handle::try_current().map_err(|_| CacheError::NoRuntime)?;
@@ -147,8 +177,10 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> LoadingBuilder<Option<V>> {
-    /// How long it is remembered that a key does not exist: that its loader has brought `None`. As long as any value
-    /// unless set. An invalidation of the key, or a write, ends it at once.
+    /// Sets the time to live of `None` results, which record that a key does not exist.
+    ///
+    /// Defaults to the time to live of other values. Invalidating or writing the key removes the
+    /// `None` immediately.
     pub fn negative_ttl(mut self, ttl: Duration) -> Self {
         self.terms.negative = Some(Negative { is_none: Option::is_none, ttl });
         self

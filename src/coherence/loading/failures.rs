@@ -1,4 +1,4 @@
-//! Which keys could not be loaded lately, so that a source that is down is not asked at each read.
+//! Tracks recently failed loads, so that a failing source is not queried on every read.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! What a service gives a cache to load with.
+//! The [`Loader`] trait and its request and result types.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -12,21 +12,26 @@ use crate::coherence::entry_options::EntryOptions;
 use crate::coherence::load::Kept;
 use weft_cache::flight::Brought;
 
-/// Loads the values of a cache from their source.
+/// Loads the values of a [`LoadingCache`](crate::LoadingCache) from their source.
 ///
-/// A closure that takes a [`Load`] and returns a future is one. Implement it to load many keys in one go.
+/// Any `'static` closure that takes a [`Load`] and returns a future of a `Result` is a loader.
+/// Implement the trait yourself to load keys in batches.
 pub trait Loader<V: Send>: Send + Sync + 'static {
-    /// Why a load fails.
+    /// The error returned by a failed load.
     type Error: Into<Box<dyn Error + Send + Sync>> + Send;
 
-    /// How many keys [`load_many`](Self::load_many) takes at a time. With 1 it is never called.
+    /// The maximum number of keys per call to [`load_many`](Self::load_many).
+    ///
+    /// Defaults to 1, which disables batching. If you raise it, implement `load_many` too.
     const BATCH: usize = 1;
 
-    /// Loads the value of a key.
+    /// Loads the value of one key.
     fn load(&self, load: Load<V>) -> impl Future<Output = Result<Answer<V>, Self::Error>> + Send;
 
-    /// Loads those of several keys in one go, [`BATCH`](Self::BATCH) at most: one answer for each, in their order. They
-    /// count as one load, with one timeout. Must not fetch other keys of this cache, which may be in the same batch.
+    /// Loads up to [`BATCH`](Self::BATCH) keys and returns one result per key, in the same order.
+    ///
+    /// A batch counts as one load, with one timeout. This method must not fetch other keys of the
+    /// same cache, because they may be part of the same batch.
     fn load_many(
         &self,
         loads: Vec<Load<V>>,
@@ -51,7 +56,7 @@ where
     }
 }
 
-/// A key to be loaded.
+/// A request to load one key, passed to a [`Loader`].
 #[derive(Clone, Debug)]
 pub struct Load<V> {
     key: Box<[u8]>,
@@ -64,19 +69,21 @@ impl<V> Load<V> {
         Self { key: key.into(), stale }
     }
 
-    /// The key.
+    /// Returns the key.
     #[must_use]
     pub const fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// The key as text. What is no UTF-8 in it becomes U+FFFD.
+    /// Returns the key as text, with invalid UTF-8 replaced by U+FFFD.
     #[must_use]
     pub fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.key)
     }
 
-    /// The value that the cache has, if it is to be replaced: the source can be asked whether it has changed.
+    /// Returns the cached value that this load will replace, if any.
+    ///
+    /// Use it for a conditional request, such as one with an HTTP `If-None-Match` header.
     #[must_use]
     pub const fn stale(&self) -> Option<&V> {
         match &self.stale {
@@ -85,15 +92,20 @@ impl<V> Load<V> {
         }
     }
 
-    /// The same as an answer, where the source has not changed: it is as good as new then, and has the tags that it had. A
-    /// time to live of its own it has only if [`ttl`](Answer::ttl) says so again.
+    /// Returns an answer that renews the cached value, or `None` if there is no cached value.
+    ///
+    /// Use it when the source reports no change. The value becomes fresh and keeps its tags. It
+    /// does not keep a custom time to live; set that again with [`Answer::ttl`].
+    #[doc(alias("revalidate", "not_modified"))]
     #[must_use]
     pub fn unchanged(self) -> Option<Answer<V>> {
         self.stale.map(|(value, tags)| Answer { value, kept: Kept::Tagged(tags, None) })
     }
 }
 
-/// What a loader brings. A plain value is one too, by `into`.
+/// A loaded value with instructions for caching it.
+///
+/// Use `Answer::from(value)` to cache a value with the cache's settings.
 #[derive(Clone, Debug)]
 pub struct Answer<V> {
     pub(super) value: V,
@@ -101,12 +113,12 @@ pub struct Answer<V> {
 }
 
 impl<V> Answer<V> {
-    /// A value with a time to live, tags or leases of its own.
+    /// Creates an answer with its own time to live, tags or leases.
     pub const fn with_options(value: V, options: EntryOptions) -> Self {
         Self { value, kept: Kept::As(options) }
     }
 
-    /// With a time to live of its own, unless it has one.
+    /// Sets the time to live of the value, unless the answer already has one.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { kept: self.kept.or_ttl(ttl), ..self }
@@ -117,7 +129,7 @@ impl<V> Answer<V> {
         Brought { value: self.value, options: self.kept }
     }
 
-    /// A value for those who wait for it, which is not stored.
+    /// Creates an answer that is returned to the waiting callers but not cached.
     pub const fn not_stored(value: V) -> Self {
         Self { value, kept: Kept::Not }
     }

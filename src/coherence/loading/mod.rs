@@ -1,16 +1,15 @@
-//! Caches that load by themselves: one task for each load, which survives whoever asked for it.
+//! Loading caches: read-through caches that run each load as a tokio task.
 //!
-//! In: keys that callers want, and a loader. Out: values; stale ones, marked, where the source is slow or fails. Loads
-//! of one key at a time, their fence and what they share are those of all loads (`weft_cache::flight`); here is what
-//! only a task can do: to go on without its callers, to end in time, and to begin before anybody waits.
+//! Single-flight and fencing come from `weft_cache::flight`. This module adds the features that
+//! need a task: loads that outlive their callers, timeouts with stale fallback, and refresh-ahead.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! | --- | --- |
-//! | `loader` | what a service implements |
-//! | `builder` | settings |
-//! | `failures` | which keys failed lately |
-//! | `others` | one load of a key for all peers |
-//! | `waiting` | callers that wait |
+//! | `loader` | The trait that applications implement |
+//! | `builder` | Configuration |
+//! | `failures` | Recently failed keys |
+//! | `others` | Cluster-wide single-flight |
+//! | `waiting` | Waiting callers |
 
 mod builder;
 mod failures;
@@ -55,7 +54,10 @@ use super::load::{Kept, Loaded, Stale};
 /// Longer than a process lives, and within what tokio can wait.
 const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 
-/// A [`Cache`] that loads what is missing by itself. It is one in all else, too.
+/// A read-through [`Cache`] that calls its [`Loader`] on a miss.
+///
+/// Concurrent fetches of a key share one load (single-flight). The type dereferences to [`Cache`]
+/// for all other operations. See `docs/guide/loading.md`.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -75,18 +77,21 @@ const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// # Ok(()) }
 /// ```
 ///
-/// A load is a task in the runtime in which the cache was built. It goes on when all who wait for it have given up, and
-/// stores what it brings: callers with less patience than the source needs fill the cache all the same. In a
-/// runtime of one thread it goes on whenever that runs, and when the runtime has ended, loads fail with
-/// [`FetchError::NoAnswer`], and what is cached is still there.
+/// Each load is a task on the tokio runtime in which the cache was built. It continues and caches
+/// its result even if all callers are cancelled. On a current-thread runtime it progresses only
+/// while that runtime runs. After the runtime shuts down, loads fail with [`FetchError::NoAnswer`],
+/// but cached values remain available.
 ///
-/// **Stale values** stand in for new ones where the cache has a [`grace`](crate::CacheBuilder::grace), or keeps what is
-/// invalidated [softly](crate::CacheBuilder::stale_while_revalidate): when the source fails, or takes longer than the
-/// [soft timeout](LoadingBuilder::soft_timeout). [`fetch_marked`](Self::fetch_marked) says so. What was invalidated is
-/// never returned, whatever the source does.
+/// **Stale values.** With a [`grace`](crate::CacheBuilder::grace) period or
+/// [soft invalidation](crate::CacheBuilder::stale_while_revalidate), a fetch returns the stale value
+/// if the load fails or exceeds the [soft timeout](LoadingBuilder::soft_timeout).
+/// [`fetch_marked`](Self::fetch_marked) reports this. A value removed by an ordinary invalidation
+/// is never returned, even if the source is down.
 ///
-/// **What is stored** is what [`get_or_load`](crate::Cache::get_or_load) would store: an invalidation that comes after
-/// the load began keeps it out. Both share no loads, as their errors differ.
+/// **Races.** As with [`get_or_load`](crate::Cache::get_or_load), a result is not cached if the key
+/// was invalidated after the load started. `fetch` and `get_or_load` do not share loads, because
+/// their error types differ.
+#[doc(alias("ReadThrough", "read_through"))]
 pub struct LoadingCache<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
     loading: Arc<Loading<V>>,
@@ -103,30 +108,32 @@ struct Loading<V> {
     others: Option<Others<V>>,
 }
 
-/// Why there is no value. Nothing was stored.
+/// An error from fetching a value through a [`LoadingCache`]. Nothing was cached.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum FetchError {
-    /// See [`KeyTooLong`].
+    /// The key is too long. The loader was not called.
     #[error(transparent)]
     Key(#[from] KeyTooLong),
-    /// The loader failed. All who waited share its error.
-    #[error("the source failed: {0}")]
+    /// The loader returned an error, which all callers waiting for the load share.
+    #[error("the loader failed: {0}")]
     Source(Arc<dyn Error + Send + Sync>),
-    /// The load took longer than its [hard timeout](LoadingBuilder::hard_timeout).
-    #[error("the load took longer than {0:?}")]
+    /// The load exceeded the [hard timeout](LoadingBuilder::hard_timeout) and was cancelled.
+    #[error("the load timed out after {0:?}; check the source or raise `hard_timeout`")]
     TimedOut(Duration),
-    /// So long as many others were loaded as [may be at a time](LoadingBuilder::max_loads).
-    #[error("other loads took all places for {0:?}")]
+    /// All [load slots](LoadingBuilder::max_loads) stayed in use until the hard timeout.
+    #[error("no load slot became free within {0:?}; raise `max_loads`")]
     Busy(Duration),
     /// The loader panicked.
     #[error("the loader panicked")]
     Panicked,
-    /// The load waits for the caller, which is a load itself.
-    #[error("a load waits for itself")]
+    /// A loader fetched its own key, directly or through other loads, which would deadlock.
+    #[error("recursive load: a loader fetched a key whose load is waiting for that loader")]
     Recursive,
-    /// The runtime of the loads has ended, or the loader has answered for fewer keys than it was asked for.
-    #[error("the load ended without an answer")]
+    /// The runtime has shut down, or [`Loader::load_many`] returned fewer results than keys.
+    #[error(
+        "the load has no result: the runtime shut down or `load_many` returned too few results"
+    )]
     NoAnswer,
 }
 
@@ -156,18 +163,20 @@ enum Begun<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
-    /// The value of `key`, loaded if it is not here, or stale, if the source fails and the cache's settings allow it.
+    /// Returns the value of `key`, loading it on a miss. May fall back to a stale value.
     ///
     /// # Errors
-    /// [`FetchError`].
+    ///
+    /// Fails if the key is too long, or if the load fails and no stale value is available.
     pub async fn fetch(&self, key: impl AsRef<[u8]>) -> Result<V, FetchError> {
         self.fetch_marked(key).await.map(|loaded| loaded.value)
     }
 
-    /// As [`fetch`](Self::fetch), and says whether the value is stale, and why.
+    /// Like [`fetch`](Self::fetch), but also reports whether the value is stale, and why.
     ///
     /// # Errors
-    /// [`FetchError`].
+    ///
+    /// Same as [`fetch`](Self::fetch).
     pub async fn fetch_marked(&self, key: impl AsRef<[u8]>) -> Result<Loaded<V>, FetchError> {
         let key = key.as_ref();
         check_key(key)?;
@@ -185,8 +194,9 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         }
     }
 
-    /// As [`fetch`](Self::fetch) for several keys, in their order. What is missing is loaded together, as far as the
-    /// loader [can](Loader::BATCH), and otherwise at the same time.
+    /// Fetches several keys and returns one result per key, in the same order.
+    ///
+    /// Misses are loaded in [batches](Loader::BATCH) if supported, and otherwise concurrently.
     pub async fn fetch_many<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -231,11 +241,13 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         results
     }
 
-    /// Loads `key` anew, though it may be here, and returns what that brings; if it is being loaded, that. Callers of
-    /// `fetch` have the old value meanwhile.
+    /// Reloads `key` even if it is cached, and returns the new value.
+    ///
+    /// Joins a load that is already in flight. Meanwhile, `fetch` returns the cached value.
     ///
     /// # Errors
-    /// [`FetchError`].
+    ///
+    /// Fails if the key is too long or the load fails. There is no fallback to a stale value.
     pub async fn refresh(&self, key: impl AsRef<[u8]>) -> Result<V, FetchError> {
         let key = key.as_ref();
         check_key(key)?;

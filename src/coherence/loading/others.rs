@@ -1,10 +1,13 @@
-//! One load of a key for all peers: whoever misses it asks the peer whose turn it is, which has the value or loads it.
+//! Cluster-wide single-flight: on a miss, asks the peer that ranks first for the key.
 //!
-//! In: keys that are missing here, and questions of other peers. Out: values, with their tags and what is left of their time.
+//! That peer returns its cached value or loads it, with its tags and remaining time to live.
 //!
-//! Invariants: a value is as new as whatever the asker has applied, for the question names all of that, and is answered where that
-//! is applied too; what comes after the question the asker's own fence keeps out. Peers ask only those that come before them in the
-//! key's own order, so no two wait for each other, whatever they know of the members.
+//! Invariants:
+//!
+//! - A response reflects everything the requester has applied. The request carries a consistency
+//!   token, which the responder reaches first. The requester's fence handles later invalidations.
+//! - A peer asks only peers that rank above it for the key (rendezvous hashing), so no two peers
+//!   wait for each other, even if their member lists differ.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -403,7 +406,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             let hash = self.cache.shared.hash(&key);
             // Who asked while that load was under way may be heard only now.
             if self.lately(hash) == Lately::Failed {
-                return Err("a load of the key has just failed at another peer".to_owned());
+                return Err("loading this key recently failed on another peer".to_owned());
             }
             let loaded = self.load_now(hash, &key, is_anew).await;
             loaded.map_err(|error| error.to_string())

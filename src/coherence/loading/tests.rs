@@ -1,4 +1,4 @@
-//! Loads that survive their callers, and stale values that stand in.
+//! Tests of loading caches: background loads, timeouts and stale fallbacks.
 
 use std::convert::Infallible;
 use std::io;

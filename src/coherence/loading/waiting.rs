@@ -1,4 +1,4 @@
-//! Callers that wait for a load.
+//! A caller's wait for a load, with its soft timeout.
 
 use std::time::Duration;
 

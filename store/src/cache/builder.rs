@@ -1,4 +1,4 @@
-//! Settings of a cache over a store.
+//! Configuration of a store-backed cache.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 type LoadsOf<V> = Box<dyn FnOnce(LoadingBuilder<Option<V>>) -> LoadingBuilder<Option<V>> + Send>;
 
-/// Sets up a cache over a store; from [`StoredCache::builder`].
-#[must_use = "nothing is made before build()"]
+/// Configures a [`StoredCache`]. Created by [`StoredCache::builder`].
+#[must_use = "the cache is not created until you call `build`"]
 pub struct StoredBuilder<V, S, C> {
     cache: CacheBuilder<Option<V>>,
     store: S,
@@ -36,7 +36,7 @@ pub struct StoredBuilder<V, S, C> {
 }
 
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
-    /// Sets up a cache over `store`, with values as `codec` writes them.
+    /// Returns a builder for a cache in front of `store` that encodes values with `codec`.
     pub fn builder<S: Store, C: Codec<V>>(
         cache: CacheBuilder<Option<V>>,
         store: S,
@@ -48,30 +48,36 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S, C> {
-    /// How long the store may take for each try; 2 s unless set.
+    /// Sets the timeout of each attempt to call the store. Defaults to 2 seconds.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Has writes succeed while the store is down: up to `changes` of them, with 64 MiB together, are owed to it, and reach it
-    /// when it answers again, the newest of each key. Until then this process alone has the new values; others that
-    /// can read the store may cache the old ones, which go when the change is there. What is owed is lost with the process.
-    /// Beyond the limit the oldest change is given up: it is invalidated, and counted in
-    /// `weft_store_owed_lost_total`. None unless set: writes fail with the store.
+    /// Enables write-behind during outages, for up to `changes` keys. Disabled by default.
+    ///
+    /// While the store is down, writes return [`Saved::Owed`](crate::Saved::Owed) instead of
+    /// failing. When it recovers, the newest queued write of each key is sent to it. Until then only
+    /// this process sees the new values. Peers that can reach the store may cache the old ones,
+    /// which are invalidated when the write arrives.
+    ///
+    /// The queue is in memory and is lost if the process exits. Beyond `changes` keys or 64 MiB, the
+    /// oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`.
+    #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
         self.owed = changes;
         self
     }
 
-    /// Gives each value [tags](weft::EntryOptions::tag), whether it is written or read from the store.
+    /// Sets a function that computes the [tags](weft::EntryOptions::tag) of each value that is
+    /// written or loaded.
     pub fn tags(mut self, tags: impl Fn(&V) -> Vec<String> + Send + Sync + 'static) -> Self {
         self.tags = Some(Box::new(tags));
         self
     }
 
-    /// Sets up the loads: how long callers wait, what is refreshed ahead of time, for how long it is remembered that
-    /// there is no value.
+    /// Configures the underlying loading cache, such as its timeouts, refresh-ahead and negative
+    /// caching.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -92,10 +98,11 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
         self
     }
 
-    /// The cache. To be called within a tokio runtime with timers.
+    /// Builds the cache. Call this inside a tokio runtime with timers enabled.
     ///
     /// # Errors
-    /// [`CacheError`], as [`LoadingBuilder::build`].
+    ///
+    /// Same as [`LoadingBuilder::build`].
     pub fn build(self) -> Result<StoredCache<V>, CacheError> {
         let Self { cache, store, codec, timeout, owed, tags, loads } = self;
         let runtime = Handle::try_current().map_err(|_| CacheError::NoRuntime)?;
@@ -129,27 +136,31 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
             let [calls, failed] = rows.calls().counts();
             let (waiting, lost) = owed.counts();
             let mut figures = vec![
-                ("weft_store_calls_total", calls, "Calls of the store."),
-                ("weft_store_failures_total", failed, "Calls that the store failed to answer."),
+                ("weft_store_calls_total", calls, "Store calls, including retries."),
+                (
+                    "weft_store_failures_total",
+                    failed,
+                    "Store calls that timed out or failed with a transient error.",
+                ),
                 (
                     "weft_store_down",
                     rows.calls().is_down().into(),
-                    "1 while the store is left alone, since it failed too often.",
+                    "1 while the store's circuit breaker is open, otherwise 0.",
                 ),
                 (
                     "weft_store_unreadable_total",
                     rows.unreadable(),
-                    "Values in the store that the codec could not read.",
+                    "Stored values that had a different codec name or failed to decode.",
                 ),
                 (
                     "weft_store_owed",
                     waiting.try_into().unwrap_or(u64::MAX),
-                    "Writes that wait for the store to answer again.",
+                    "Writes queued until the store recovers.",
                 ),
                 (
                     "weft_store_owed_lost_total",
                     lost,
-                    "Writes that had waited and never reached the store.",
+                    "Queued writes that were discarded before reaching the store.",
                 ),
             ];
             figures.extend(differences.figures());

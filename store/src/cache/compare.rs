@@ -1,7 +1,7 @@
-//! Finding what a cache has and its store has not: rows that were changed behind the mesh's back.
+//! Consistency check: finds cached values whose rows changed without an invalidation.
 //!
-//! In: the entries of a cache, and the store. Out: differences, counted, told, or healed. A write under way makes a difference too,
-//! for a moment, so one counts only if it is still there after [`SETTLE`].
+//! A write in flight also causes a brief difference, so a difference counts only if it persists
+//! for [`SETTLE`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,25 +26,25 @@ const SUSPECTS_MAX: usize = 1_000;
 /// A key that differs, perhaps only for a moment.
 type Suspect = (Vec<u8>, Difference);
 
-/// How a cache and its store differ about a key.
+/// The way a cached entry differs from the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Difference {
-    /// The store has another value.
+    /// The store has a different value.
     Changed,
-    /// The store has none any more.
+    /// The cache has a value, but the store does not.
     Deleted,
-    /// The store has one, and the cache says that there is none.
+    /// The store has a value, but the cache records the key as missing.
     Created,
 }
 
-/// What a comparison has found.
+/// The result of a consistency check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Compared {
-    /// Entries of the cache that were looked at.
+    /// The number of cache entries checked.
     pub entries: usize,
-    /// Those that differ from the store.
+    /// The number of entries that differ from the store.
     pub differences: usize,
 }
 
@@ -60,17 +60,17 @@ impl Differences {
             (
                 "weft_store_changed_total",
                 count(changed),
-                "Cached values that were found to differ from the store's.",
+                "Cached values that a consistency check found changed in the store.",
             ),
             (
                 "weft_store_deleted_total",
                 count(deleted),
-                "Cached values that the store was found not to have.",
+                "Cached values that a consistency check found deleted from the store.",
             ),
             (
                 "weft_store_created_total",
                 count(created),
-                "Values of the store that the cache was found to deny.",
+                "Keys cached as missing that a consistency check found in the store.",
             ),
         ]
     }
@@ -88,8 +88,8 @@ impl Differences {
 type IsSame<'a, V> = Box<dyn Fn(&V, &V) -> bool + Send + Sync + 'a>;
 type Listener<'a> = Box<dyn FnMut(&[u8], Difference) + Send + 'a>;
 
-/// A comparison that is to begin; from [`StoredCache::compare`].
-#[must_use = "nothing is compared before run()"]
+/// Configures and runs a consistency check. Created by [`StoredCache::compare`].
+#[must_use = "the check does not start until you await `run`"]
 pub struct Comparison<'a, V: Clone + Send + Sync + 'static> {
     cache: &'a StoredCache<V>,
     is_same: IsSame<'a, V>,
@@ -100,8 +100,10 @@ pub struct Comparison<'a, V: Clone + Send + Sync + 'static> {
 }
 
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
-    /// Compares what is cached here with the store, where somebody may have changed it without a word to the mesh. To watch over a
-    /// cache, run it at intervals.
+    /// Prepares a consistency check, which compares this peer's cached entries with the store.
+    ///
+    /// It finds rows that were changed without an invalidation. Run it periodically to monitor a
+    /// cache.
     ///
     /// ```
     /// # use weft_store::{MemoryStore, StoredCache};
@@ -114,7 +116,9 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
     /// # Ok(()) }
     /// ```
     ///
-    /// A difference counts if it is there for a second: a write under way makes one, too.
+    /// A difference counts only if it is still present after one second, because a write in flight
+    /// also causes one.
+    #[doc(alias("verify", "consistency_check"))]
     pub fn compare(&self) -> Comparison<'_, V>
     where
         V: PartialEq,
@@ -122,8 +126,9 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         self.compare_by(PartialEq::eq)
     }
 
-    /// As [`compare`](Self::compare), with a function that says whether two values are the same: where only parts of them, or
-    /// a digest, are to count.
+    /// Like [`compare`](Self::compare), with a custom equality function.
+    ///
+    /// Use it to compare only some fields, or a digest.
     pub fn compare_by<'a>(
         &'a self,
         is_same: impl Fn(&V, &V) -> bool + Send + Sync + 'a,
@@ -135,34 +140,41 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
 }
 
 impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
-    /// Only keys that begin with this.
+    /// Restricts the check to keys that start with `prefix`.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
         self.prefix = prefix.as_ref().to_vec();
         self
     }
 
-    /// The most values that the store is asked for in a second, at least 1; 1,000 unless set.
+    /// Sets the maximum number of values read from the store per second. Defaults to 1,000.
+    ///
+    /// Zero is treated as 1.
     pub fn per_second(mut self, values: u32) -> Self {
         self.per_second = values.max(1);
         self
     }
 
-    /// Has what differs invalidated on all peers, so that the next to ask have what the store has.
+    /// Invalidates differing keys on all peers, so that the next fetch reloads them.
+    ///
+    /// By default, differences are only reported.
+    #[doc(alias = "repair")]
     pub fn heal(mut self) -> Self {
         self.heals = true;
         self
     }
 
-    /// Has `listener` told of each difference.
+    /// Sets a callback that receives the key and kind of each difference.
     pub fn on_difference(mut self, listener: impl FnMut(&[u8], Difference) + Send + 'a) -> Self {
         self.listener = Some(Box::new(listener));
         self
     }
 
-    /// Does it.
+    /// Runs the check.
     ///
     /// # Errors
-    /// [`SaveError::Store`] when the store can't be read, [`SaveError::Publish`] when the others can't be told.
+    ///
+    /// Returns [`SaveError::Store`] if the store cannot be read, or [`SaveError::Publish`] if an
+    /// invalidation cannot be published. Keys invalidated so far stay invalidated.
     pub async fn run(mut self) -> Result<Compared, SaveError> {
         let (mut compared, mut entries) = (Compared::default(), self.cache.scan(&self.prefix));
         // Since when, and what it was.

@@ -1,14 +1,12 @@
-//! A cache over a store: what is missing is read from the store, and what is written goes into it first.
+//! [`StoredCache`]: a read-through, write-through cache in front of a store.
 //!
-//! In: keys and values of a service. Out: rows of the store, and a cache of them that is as coherent as any of the mesh.
-//!
-//! | file | what it holds |
+//! | File | Contents |
 //! | --- | --- |
-//! | `builder` | settings |
-//! | `rows` | from values to what the store has, and back |
-//! | `owed` | writes that the store could not take, and keys that it may have changed nonetheless |
-//! | `warm_up` | filling the cache before anybody asks |
-//! | `compare` | finding what the cache has and the store has not |
+//! | `builder` | Configuration |
+//! | `rows` | Encoding, decoding and the loader |
+//! | `owed` | Write-behind queue, and keys whose write had an unknown outcome |
+//! | `warm_up` | Preloading |
+//! | `compare` | Consistency check |
 
 mod builder;
 mod compare;
@@ -37,7 +35,10 @@ use self::rows::Rows;
 pub use self::warm_up::{WarmUp, WarmedUp};
 use crate::store::{Change, StoreError};
 
-/// A cache over a store. Its values are `None` where the store has none; in all else it is a [`LoadingCache`].
+/// A read-through, write-through cache in front of a [`Store`](crate::Store).
+///
+/// Dereferences to a [`LoadingCache`] of `Option<V>`, where `None` means that the store has no value
+/// for the key. The handle is cheap to clone.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -45,21 +46,28 @@ use crate::store::{Change, StoreError};
 /// let mesh = weft::Mesh::standalone("shop").start().await?;
 /// let store = MemoryStore::default(); // or a FileStore, a RedisStore, an SqlStore
 /// let users = StoredCache::builder(mesh.cache_builder("users"), store, weft::Raw).build()?;
-/// users.put("42", "Ann".to_owned()).await?; // in the store, then here; elsewhere dropped
+/// users.put("42", "Ann".to_owned()).await?; // stores, caches here, invalidates elsewhere
 /// assert_eq!(users.fetch("42").await?.as_deref(), Some("Ann"));
 /// assert_eq!(users.fetch("43").await?, None);
 /// # Ok(()) }
 /// ```
 ///
-/// **Writes.** The store takes the change first. If it fails, the write fails, the key is invalidated everywhere, and nobody
-/// has the new value. One thing can't be known: a store that was cut off in the middle may have the change after all. Then the
-/// key is invalidated once more when it answers again, so that all have what the store has. With
-/// [`owed_writes`](StoredBuilder::owed_writes) writes succeed while the store is down.
+/// # Failed writes
 ///
-/// **Calls of the store** end after two seconds ([`timeout`](StoredBuilder::timeout)) and are made up to three times. After five
-/// failures in a row it is left alone for a second; then one call tries. What is cached is served all the time.
+/// A write goes to the store first. If that fails, the call returns an error, the key is invalidated
+/// on all peers, and the new value is not cached. After a timeout or lost connection the store may
+/// have applied the write anyway, so the key is invalidated again once the store responds. With
+/// [`owed_writes`](StoredBuilder::owed_writes), writes are queued while the store is down.
 ///
-/// **Another codec.** What was written with a codec of another name, or can't be read, counts as not there, and in
+/// # Retries and circuit breaker
+///
+/// Each attempt [times out](StoredBuilder::timeout) after two seconds, and a call makes up to three
+/// attempts. After five consecutive failures the circuit breaker opens: calls fail immediately for
+/// one second, and then a single call probes the store. Cached values are served throughout.
+///
+/// # Unreadable values
+///
+/// A value that has a different codec name or fails to decode is treated as missing and counted in
 /// `weft_store_unreadable_total`.
 pub struct StoredCache<V: Clone + Send + Sync + 'static> {
     shared: Arc<Shared<V>>,
@@ -82,45 +90,50 @@ impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
     }
 }
 
-/// Where a written value is.
+/// The outcome of a successful write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Saved {
-    /// In the store.
+    /// The store has applied the write.
     Stored,
-    /// In this process, which writes it when the store answers again: see
+    /// The write is queued in this process until the store recovers. See
     /// [`owed_writes`](StoredBuilder::owed_writes).
+    #[doc(alias = "Queued")]
     Owed,
 }
 
-/// Nothing was written, as far as can be known: see [`StoredCache`].
+/// An error from writing to a [`StoredCache`].
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SaveError {
-    /// The codec refuses the value.
-    #[error("the value can't be written: {0}")]
+    /// The codec failed to encode the value. Nothing was written.
+    #[error("failed to encode the value: {0}")]
     Codec(CodecError),
-    /// The caches can't be told. The store was not touched, unless the mesh was left while it was written.
+    /// The invalidation could not be published. The store is unchanged, unless this peer left the
+    /// mesh during the write.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// The store has failed.
+    /// The store operation failed. After a transient error, the write may still have been applied.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
-    /// Writes a value into the store, and then into the caches.
+    /// Writes a value to the store, then caches it here and invalidates it on other peers.
     ///
     /// # Errors
-    /// [`SaveError`].
+    ///
+    /// Fails if encoding, publishing or the store fails. [`SaveError`] describes the effect of each.
+    #[doc(alias("insert", "set"))]
     pub async fn put(&self, key: impl AsRef<[u8]>, value: V) -> Result<Saved, SaveError> {
         self.write([(key, Some(value))], None).await
     }
 
-    /// As [`put`](Self::put), for so long: then it is gone from the store, and from all caches.
+    /// Like [`put`](Self::put), but the value expires from the store and all caches after `ttl`.
     ///
     /// # Errors
-    /// [`SaveError`].
+    ///
+    /// Same as [`put`](Self::put).
     pub async fn put_for(
         &self,
         key: impl AsRef<[u8]>,
@@ -130,19 +143,23 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         self.write([(key, Some(value))], Some(ttl)).await
     }
 
-    /// Removes a key from the store, and then from the caches.
+    /// Deletes a key from the store and then from all caches.
     ///
     /// # Errors
-    /// [`SaveError`].
+    ///
+    /// Same as [`put`](Self::put).
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Saved, SaveError> {
         self.write([(key, None)], None).await
     }
 
-    /// Writes several values and removes those that are `None`, in one call of the store: all of them or none. They are a
-    /// [group](weft::Cache::begin_write_all), 256 at most, and have each other's tags.
+    /// Writes up to 256 keys in one atomic store call. A `None` value deletes its key.
+    ///
+    /// The caches are updated as a [group write](weft::Cache::begin_write_all). Each value is cached
+    /// with the tags of all values in the call.
     ///
     /// # Errors
-    /// [`SaveError`].
+    ///
+    /// Same as [`put`](Self::put).
     pub async fn put_many<K: AsRef<[u8]>>(
         &self,
         values: impl IntoIterator<Item = (K, Option<V>)>,
@@ -180,9 +197,12 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         }
     }
 
-    /// Waits until the store has all writes that are [owed](StoredBuilder::owed_writes) to it, and all peers know of what it did
-    /// after a writer had given up. Call it before a service leaves the mesh, and
-    /// ends; within a timeout, since it waits for as long as the store is down.
+    /// Waits until all [queued writes](StoredBuilder::owed_writes) have reached the store.
+    ///
+    /// Also waits until the keys of writes with an unknown outcome have been invalidated. Call this
+    /// at shutdown, before leaving the mesh. Wrap it in a timeout, because it waits for as long as
+    /// the store is down.
+    #[doc(alias("flush", "drain"))]
     pub async fn wait_for_owed(&self) {
         self.shared.owed.wait_until_paid().await;
     }

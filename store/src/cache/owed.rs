@@ -1,12 +1,13 @@
-//! What is still to be done about a store that was down.
+//! Write-behind during store outages, and recovery from writes with an unknown outcome.
 //!
-//! In: changes that the store could not take. Out: the same, once it answers again, the newest of each key; and keys to be
-//! invalidated once more, which it may have changed after their writer had given up.
+//! Queues the newest failed write of each key and replays it when the store recovers. Also
+//! invalidates again the keys that the store may have changed after their writer gave up.
 //!
-//! A change that the store refuses while it does all else is tried for a minute, and holds up no other.
+//! A write that the store rejects while accepting others is retried for a minute and does not block
+//! the queue.
 //!
-//! Invariant: while a change of a key is owed, all further changes of it are owed too, so that the last one is the last to
-//! reach the store.
+//! Invariant: while a key has a queued write, all later writes to it are queued too, so that they
+//! do not overtake it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -180,8 +181,7 @@ impl Owed {
             }
         }
         if !fits && self.max > 0 && changes.iter().any(|change| self.get(&change.key).is_some()) {
-            let late =
-                "older changes of these keys are owed to it, and with these they would be too many";
+            let late = "earlier writes to these keys are queued, and this write is too large for the write-behind queue";
             return Err(StoreError::Transient(late.into()));
         }
         let changes: Arc<[Change]> = changes.into();
@@ -352,7 +352,7 @@ impl Owed {
         }
         let answers = calls.get_many(&[b"?"]).await.is_ok();
         if changes.len() == 1 && self.is_refused_for_good(&changes, answers) {
-            tracing::warn!(%error, "a write that was owed to a store is lost");
+            tracing::warn!(%error, "discarded a queued write that the store keeps rejecting");
             return keys();
         }
         if !answers {

@@ -1,4 +1,4 @@
-//! From values to what the store has, and back; and the loader of the cache, which reads there.
+//! Conversion between values and stored rows, and the loader that reads from the store.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -1,4 +1,4 @@
-//! A cache over a store that fails, is slow, or is changed by others.
+//! Tests of `StoredCache` with a store that fails, is slow or is changed externally.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};

@@ -1,4 +1,4 @@
-//! Filling a cache from its store before anybody asks.
+//! Cache warm-up: preloads values by scanning the store.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -9,20 +9,21 @@ use crate::store::StoreError;
 /// Keys that are read in one call.
 const PAGE: usize = 1_000;
 
-/// What a warm-up has done.
+/// The progress or result of a warm-up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WarmedUp {
-    /// Values that the store has shown.
+    /// The number of values read from the store.
     pub read: usize,
-    /// Those that are cached now. The others were invalidated meanwhile, or there was no room, or they could not be read.
+    /// The number of values cached. The rest were invalidated during the warm-up, did not fit, or
+    /// could not be decoded.
     pub cached: usize,
-    /// How long it took.
+    /// The elapsed time.
     pub time: Duration,
 }
 
-/// A warm-up that is to begin; from [`StoredCache::warm_up`].
-#[must_use = "nothing is read before run()"]
+/// Configures and runs a warm-up. Created by [`StoredCache::warm_up`].
+#[must_use = "the warm-up does not start until you await `run`"]
 pub struct WarmUp<'a, V: Clone + Send + Sync + 'static> {
     cache: &'a StoredCache<V>,
     prefix: Vec<u8>,
@@ -31,8 +32,9 @@ pub struct WarmUp<'a, V: Clone + Send + Sync + 'static> {
 }
 
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
-    /// Caches what the store has, so that the first to ask don't wait. Once more, it replaces what is cached: to keep a
-    /// set of keys warm, run it at intervals.
+    /// Prepares a warm-up, which preloads values from the store so that first reads are hits.
+    ///
+    /// A warm-up replaces cached values, so you can run it periodically to keep keys warm.
     ///
     /// ```
     /// # use weft_store::{MemoryStore, StoredCache};
@@ -45,35 +47,37 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
     /// # Ok(()) }
     /// ```
     ///
-    /// What is invalidated while it runs is not cached as it was before.
+    /// If a key is invalidated during the warm-up, its old value is not cached.
+    #[doc(alias("preload", "prefetch"))]
     pub fn warm_up(&self) -> WarmUp<'_, V> {
         WarmUp { cache: self, prefix: Vec::new(), limit: usize::MAX, progress: None }
     }
 }
 
 impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
-    /// Only keys that begin with this.
+    /// Restricts the warm-up to keys that start with `prefix`.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
         self.prefix = prefix.as_ref().to_vec();
         self
     }
 
-    /// No more than so many values; all unless set.
+    /// Sets the maximum number of values to read. Unlimited by default.
     pub fn limit(mut self, values: usize) -> Self {
         self.limit = values;
         self
     }
 
-    /// Has `progress` told after every thousand values or so.
+    /// Sets a callback that receives the progress after each page of about 1,000 values.
     pub fn progress(mut self, progress: impl FnMut(WarmedUp) + Send + 'a) -> Self {
         self.progress = Some(Box::new(progress));
         self
     }
 
-    /// Does it.
+    /// Runs the warm-up.
     ///
     /// # Errors
-    /// [`StoreError`]. What was cached until then stays.
+    ///
+    /// Returns a [`StoreError`] if the store cannot be read. Values cached so far remain.
     pub async fn run(self) -> Result<WarmedUp, StoreError> {
         let Self { cache, prefix, limit, mut progress } = self;
         let (rows, owed) = (&cache.shared.rows, &cache.shared.owed);

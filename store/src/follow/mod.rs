@@ -1,7 +1,7 @@
-//! Invalidations by databases: what somebody changes there without a word to the mesh goes from all caches.
+//! Change data capture: turns database notifications into invalidations.
 //!
-//! In: what a database tells its listeners. Out: invalidations, each by one of the processes that listen. `turns` says by which,
-//! so that nothing is lost when that one ends; `postgres` and `redis` speak with the databases.
+//! Several processes can listen to one database. `turns` elects the one that publishes and handles
+//! failover; `postgres` and `redis` implement the database protocols.
 
 #[cfg(feature = "postgres")]
 mod postgres;
@@ -63,8 +63,12 @@ async fn follow(feed: impl Feed, mesh: &Mesh, namespace: &str) {
                 ended = feed.hear(heard) => ended.map_err(|error| error.to_string()),
                 ended = take_turns(&feed, mesh, namespace, waiting, Turns::new(me)) => ended,
             };
-            let why = ended.err().unwrap_or_else(|| "the connection is lost".to_owned());
-            tracing::warn!(namespace, why, "a database can't be followed now");
+            let why = ended.err().unwrap_or_else(|| "connection lost".to_owned());
+            tracing::warn!(
+                namespace,
+                why,
+                "not receiving database change notifications; reconnecting"
+            );
             sleep(PATIENCE).await;
         }
     };
@@ -99,7 +103,7 @@ async fn take_turns(
             turns.hear(heard, began.elapsed());
         }
         if waiting.is_empty() && turns.is_deaf(began.elapsed()) {
-            return Err("what this process says itself is not heard".to_owned());
+            return Err("the database did not deliver this follower's own heartbeat".to_owned());
         }
         while let Some(next) = turns.next(began.elapsed()) {
             let is_shared = match next {

@@ -1,4 +1,4 @@
-//! PostgreSQL's `NOTIFY`.
+//! Change data capture with PostgreSQL `LISTEN` and `NOTIFY`.
 
 use sqlx::PgPool;
 use sqlx::postgres::PgListener;
@@ -8,8 +8,11 @@ use weft::Mesh;
 use super::turns::{Beat, Heard};
 use super::{Feed, follow, turns_of};
 
-/// Invalidates, in the caches of all peers, the keys of `namespace` that PostgreSQL names on `channel`, and all of them where it names an
-/// empty one. Runs until the mesh was left. What changes the database does not have to know of Weft:
+/// Invalidates keys on all peers when PostgreSQL sends their names on a `NOTIFY` channel.
+///
+/// Each payload on `channel` is a key of `namespace`. An empty payload invalidates the whole
+/// namespace. The function runs until this peer leaves the mesh, and reconnects after errors. With
+/// a trigger, programs that write to the database need not know about Weft:
 ///
 /// ```sql
 /// CREATE FUNCTION tell_users() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -24,7 +27,7 @@ use super::{Feed, follow, turns_of};
 /// CREATE TRIGGER tell_all AFTER TRUNCATE ON users EXECUTE FUNCTION tell_users();
 /// ```
 ///
-/// In a table of an [`SqlStore`](crate::SqlStore) keys are bytes: there it is `convert_from(OLD.id, 'UTF8')`.
+/// Keys in an [`SqlStore`](crate::SqlStore) table are bytes, so use `convert_from(OLD.id, 'UTF8')`.
 ///
 /// ```no_run
 /// # async fn example(mesh: weft::Mesh, pool: sqlx::PgPool) {
@@ -32,13 +35,22 @@ use super::{Feed, follow, turns_of};
 /// # }
 /// ```
 ///
-/// **Several processes** can follow the same channel: one of them publishes, and within five seconds of its end another does, with
-/// everything that came meanwhile. They find each other by notifications on a channel of their own, which begins with `weft:`. When none
-/// was there all the time, as at the first start, or when the database was restarted, all keys are invalidated
-/// [softly](weft::Invalidate::soft): changes may have been missed. Each process keeps one connection for it.
+/// # Failover
 ///
-/// **What PostgreSQL asks.** A notification is told when its transaction commits, and has 8,000 bytes at most. Connect
-/// directly, or through a pooler that keeps sessions.
+/// Several processes can follow the same channel. One publishes the invalidations. If it stops,
+/// another takes over within five seconds and publishes the changes it received in the meantime.
+/// Followers exchange heartbeats on a separate channel whose name starts with `weft:`.
+///
+/// If no follower was connected throughout, as on first start or after a database restart, changes
+/// may have been missed, so the whole namespace is [soft-invalidated](weft::Invalidate::soft).
+///
+/// # Requirements
+///
+/// Each follower keeps one connection from `pool` and borrows another for heartbeats. Give it a pool
+/// of its own, because an exhausted pool delays invalidations. Connect directly or through a pooler
+/// in session mode. PostgreSQL delivers a notification when its transaction commits, and limits the
+/// payload to 8,000 bytes.
+#[doc(alias("cdc", "listen"))]
 pub async fn follow_postgres(mesh: &Mesh, namespace: &str, pool: &PgPool, channel: &str) {
     let turns = turns_of(mesh, namespace, channel.as_bytes());
     follow(Notifications { pool, channel, turns }, mesh, namespace).await;

@@ -1,4 +1,4 @@
-//! Redis' keyspace events.
+//! Change data capture with Redis keyspace notifications.
 
 use futures_util::StreamExt as _;
 use redis::{Client, RedisError};
@@ -8,8 +8,11 @@ use weft::Mesh;
 use super::turns::{Beat, Heard};
 use super::{Feed, follow, turns_of};
 
-/// Invalidates, in the caches of all peers, the keys of `namespace` that others change in Redis: those that begin with `prefix`
-/// there, without it. Runs until the mesh was left.
+/// Invalidates keys on all peers when Redis reports that they have changed.
+///
+/// Follows the Redis keys that start with `prefix` in database number `database`, and invalidates
+/// them in `namespace` with the prefix removed. The function runs until this peer leaves the mesh,
+/// and reconnects after errors.
 ///
 /// ```no_run
 /// # async fn example(mesh: weft::Mesh, client: redis::Client) {
@@ -17,9 +20,14 @@ use super::{Feed, follow, turns_of};
 /// # }
 /// ```
 ///
-/// Redis tells only if it is told to, as by `CONFIG SET notify-keyspace-events KA`; `database` is the number of the database. What
-/// expires is told when Redis removes it, and `FLUSHDB` is not told at all: call [`Mesh::invalidate_all`] after it. Several processes
-/// can follow the same keys, as with [PostgreSQL](crate::follow_postgres).
+/// Enable keyspace notifications with `notify-keyspace-events KA` in the server's configuration
+/// file. `CONFIG SET` alone does not survive a restart. Redis reports an expired key when it removes
+/// the key, and does not report `FLUSHDB`: call [`Mesh::invalidate_all`] after that command. Redis
+/// Cluster is not supported.
+///
+/// Several processes can follow the same keys. One publishes, and another takes over if it stops,
+/// as with `follow_postgres`.
+#[doc(alias("cdc", "keyspace_notifications"))]
 pub async fn follow_redis(
     mesh: &Mesh,
     namespace: &str,

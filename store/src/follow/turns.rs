@@ -1,14 +1,14 @@
-//! Which of those who listen to a database publishes what they all hear.
+//! Election and failover among the followers of one database feed.
 //!
-//! In: keys that a database tells of, in one order for all who listen, and *beats* in that same order: every second the one who
-//! publishes says so. Out: what this process has to do.
+//! The database delivers changed keys and heartbeats (beats) to all followers in the same order.
+//! The publisher sends a beat every second, naming its latest earlier beat before which all changes
+//! are published. The other followers buffer the changes since then. When beats stop, the next in
+//! line publishes its buffer, so failover neither loses changes nor invalidates other keys. Only a
+//! follower with a gap in its buffer soft-invalidates the whole namespace.
 //!
-//! A beat says up to which earlier beat of its sender everything was published that was heard before it. The others keep
-//! what came since, and when no beat comes any more, the next in line publishes that. So nothing is lost, and nothing else is
-//! invalidated, when the one who publishes ends. Only who has not heard all since then invalidates everything, softly.
-//!
-//! Two may publish for a while, where one was held up. That does no harm, and then the lower number goes on. Whoever has lost the
-//! mesh, and publishes for itself alone, says so, and others publish beside it.
+//! After a stall, two followers may publish for a while. That is harmless, and the one with the
+//! lower number continues. A publisher that is isolated from the mesh says so in its beats, and
+//! others publish alongside it.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! MariaDB, MySQL and SQLite: what a statement is about stands in it as a list.
+//! The MySQL, MariaDB and SQLite stores, which bind keys as parameter lists instead of arrays.
 
 use sqlx::{Database, Encode, QueryBuilder, Type};
 
@@ -23,10 +23,14 @@ where
 macro_rules! store {
     ($new:ident, $pool:ty, $database:ty, $columns:literal, $index:literal, $now:literal, $or_else:literal) => {
         impl SqlStore<$pool> {
-            /// The store in this table, which is made if there is none.
+            /// Opens a store in `table`, creating the table if it does not exist.
+            ///
+            /// The columns of an existing table are not checked, so it must be one that this store
+            /// created.
             ///
             /// # Errors
-            /// [`TableError`].
+            ///
+            /// Returns a [`TableError`] if the name is invalid or the database returns an error.
             pub async fn $new(pool: $pool, table: &str) -> Result<Self, TableError> {
                 let table = check_name(table)?;
                 let make = format!(concat!("CREATE TABLE IF NOT EXISTS {} ", $columns), table);

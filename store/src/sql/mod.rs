@@ -1,7 +1,7 @@
-//! A store in a table of an SQL database.
+//! A store in an SQL table. Database-specific code is in the submodules.
 //!
-//! In: keys and values. Out: rows of a table, whose columns are `id`, `value`, `codec` and `expires_at`, in milliseconds since
-//! 1970 by the database's clock. What differs between databases is in a file for each.
+//! The columns are `id`, `value`, `codec` and `expires_at` (milliseconds since the Unix epoch, on
+//! the database's clock).
 
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod listed;
@@ -18,22 +18,28 @@ const KEY_BYTES_MAX: usize = 2_000;
 /// The most changes in one statement: databases bound how much they take.
 const CHANGES_MAX: usize = 5_000;
 
-/// Values in a table. `P` is a pool of `sqlx`: `PgPool`, `MySqlPool` or `SqlitePool`.
+/// A store in a PostgreSQL, MySQL, MariaDB or SQLite table.
+///
+/// `P` is a `sqlx` pool: `PgPool`, `MySqlPool` or `SqlitePool`. The columns are `id`, `value`,
+/// `codec` and `expires_at` (milliseconds since the Unix epoch, on the database's clock). Keys are
+/// limited to 2,000 bytes, and one write to 5,000 changes.
+///
+/// Give the store a table of its own: it deletes the rows that it considers expired.
 #[derive(Clone, Debug)]
 pub struct SqlStore<P> {
     pool: P,
     table: String,
 }
 
-/// There is no such table, and it can't be made.
+/// An error from opening or creating the table of an [`SqlStore`].
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TableError {
-    /// The name would need quotes.
-    #[error("{0:?} is no plain name of a table: letters, digits, _ and . only")]
+    /// The table name is empty or would need quoting.
+    #[error("invalid table name {0:?}: use only ASCII letters, digits, `_` and `.`")]
     Name(String),
-    /// The database refuses.
-    #[error("the database can't make the table: {0}")]
+    /// The database is unreachable or returned an error.
+    #[error("failed to open or create the table")]
     Database(#[from] sqlx::Error),
 }
 
@@ -48,11 +54,14 @@ fn check_name(table: &str) -> Result<String, TableError> {
 fn check_changes(changes: &[Change]) -> Result<(), StoreError> {
     let refused = |why: String| Err(StoreError::Permanent(why.into()));
     if changes.len() > CHANGES_MAX {
-        return refused(format!("{} changes are too many: at most {CHANGES_MAX}", changes.len()));
+        let count = changes.len();
+        return refused(format!(
+            "too many changes in one write: {count}; the limit is {CHANGES_MAX}"
+        ));
     }
     match changes.iter().map(|change| change.key.len()).max() {
         Some(len) if len > KEY_BYTES_MAX => {
-            refused(format!("a key of {len} bytes is too long: at most {KEY_BYTES_MAX}"))
+            refused(format!("key of {len} bytes is too long; the limit is {KEY_BYTES_MAX} bytes"))
         }
         _ => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! PostgreSQL: each call is one statement, whatever it has to do.
+//! The PostgreSQL store. Each operation is a single statement.
 
 use sqlx::{AssertSqlSafe, PgPool};
 
@@ -9,10 +9,13 @@ use crate::store::{Change, Page, Store, StoreError, Stored};
 const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000)::bigint";
 
 impl SqlStore<PgPool> {
-    /// The store in this table, which is made if there is none.
+    /// Opens a store in `table`, creating the table if it does not exist.
+    ///
+    /// The columns of an existing table are not checked, so it must be one that this store created.
     ///
     /// # Errors
-    /// [`TableError`].
+    ///
+    /// Returns a [`TableError`] if the name is invalid or the database returns an error.
     pub async fn postgres(pool: PgPool, table: &str) -> Result<Self, TableError> {
         let table = check_name(table)?;
         let exists = "SELECT to_regclass($1) IS NOT NULL";

@@ -1,4 +1,4 @@
-//! What records do to the values of a namespace, and what it means when some of them are gone.
+//! Applies records to a namespace's values, and handles records that cannot be recovered.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;

@@ -1,5 +1,4 @@
-//! Writes whose writers wait until other holders have them: these are asked, and say so once their values reflect the
-//! record.
+//! Write acknowledgements: asks other replicas to confirm once they have applied a record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Bugs on purpose in what a holder takes for seen, which the simulator has to find.
+//! Injected bugs in the causal context, which the simulator must detect.
 
 use weft_proto::node::Node;
 
