@@ -29,7 +29,8 @@
 //! - **Failure handling.** Store calls have a timeout, retries and a circuit breaker. Optional
 //!   [write-behind](StoredBuilder::owed_writes) queues writes during an outage.
 //! - **Warm-up.** [`StoredCache::warm_up`] fills the cache before the first request.
-//! - **Consistency check.** [`StoredCache::compare`] finds cached values that differ from the store.
+//! - **Consistency check.** [`StoredCache::compare`] finds cached values that differ from the
+//!   store.
 //! - **Change data capture.** `follow_postgres` and `follow_redis` invalidate keys that other
 //!   programs change in the database.
 //!

@@ -66,8 +66,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// Lower values protect the source but make misses wait longer. The wait for a slot counts
     /// towards the [hard timeout](Self::hard_timeout). A batch uses one slot.
     ///
-    /// A loader that fetches other keys of this cache keeps its slot while it waits. If such loaders
-    /// occupy all slots, they block until they time out.
+    /// A loader that fetches other keys of this cache keeps its slot while it waits. If such
+    /// loaders occupy all slots, they block until they time out.
     pub const fn max_loads(mut self, loads: usize) -> Self {
         self.max_loads = loads;
         self
@@ -115,9 +115,9 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// Loads each key on one peer and shares the result: cluster-wide single-flight.
     ///
     /// Each key ranks the peers in its own order (rendezvous hashing). On a miss, a peer asks the
-    /// highest-ranked one, which returns its cached value or loads it. Peers that start cold or miss
-    /// a just-invalidated key together thus query the source once. If the loading peer dies, the
-    /// next one takes over after a second.
+    /// highest-ranked one, which returns its cached value or loads it. Peers that start cold or
+    /// miss a just-invalidated key together thus query the source once. If the loading peer dies,
+    /// the next one takes over after a second.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -129,10 +129,10 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// # Ok(()) }
     /// ```
     ///
-    /// Enable this on all peers of the namespace, with the same [codec name](Codec::name). Only such
-    /// peers share loads. A shared value includes its tags and remaining time to live, and reflects
-    /// every invalidation that the requesting peer has applied. A miss costs an extra round trip,
-    /// and an unresponsive peer adds a second.
+    /// Enable this on all peers of the namespace, with the same [codec name](Codec::name). Only
+    /// such peers share loads. A shared value includes its tags and remaining time to live, and
+    /// reflects every invalidation that the requesting peer has applied. A miss costs an extra round
+    /// trip, and an unresponsive peer adds a second.
     ///
     /// # Limitations
     ///
@@ -143,7 +143,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// - Keys are loaded individually; [`Loader::load_many`] is not used.
     /// - A peer waits for others for at most half the [hard timeout](Self::hard_timeout) and then
     ///   loads the key itself, so set that timeout above twice the time of the slowest load.
-    /// - If a process builds several such caches for one namespace, the last one serves other peers.
+    /// - If a process builds several such caches for one namespace, the last one serves other
+    ///   peers.
     #[doc(alias("single_flight", "stampede"))]
     pub fn once_per_cluster(mut self, codec: impl Codec<V>) -> Self {
         self.codec = Some(Box::new(codec));

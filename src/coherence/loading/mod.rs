@@ -83,8 +83,8 @@ const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// but cached values remain available.
 ///
 /// **Stale values.** With a [`grace`](crate::CacheBuilder::grace) period or
-/// [soft invalidation](crate::CacheBuilder::stale_while_revalidate), a fetch returns the stale value
-/// if the load fails or exceeds the [soft timeout](LoadingBuilder::soft_timeout).
+/// [soft invalidation](crate::CacheBuilder::stale_while_revalidate), a fetch returns the stale
+/// value if the load fails or exceeds the [soft timeout](LoadingBuilder::soft_timeout).
 /// [`fetch_marked`](Self::fetch_marked) reports this. A value removed by an ordinary invalidation
 /// is never returned, even if the source is down.
 ///

@@ -57,12 +57,12 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// Enables write-behind during outages, for up to `changes` keys. Disabled by default.
     ///
     /// While the store is down, writes return [`Saved::Owed`](crate::Saved::Owed) instead of
-    /// failing. When it recovers, the newest queued write of each key is sent to it. Until then only
-    /// this process sees the new values. Peers that can reach the store may cache the old ones,
-    /// which are invalidated when the write arrives.
+    /// failing. When it recovers, the newest queued write of each key is sent to it. Until then
+    /// only this process sees the new values. Peers that can reach the store may cache the old
+    /// ones, which are invalidated when the write arrives.
     ///
-    /// The queue is in memory and is lost if the process exits. Beyond `changes` keys or 64 MiB, the
-    /// oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`.
+    /// The queue is in memory and is lost if the process exits. Beyond `changes` keys or 64 MiB,
+    /// the oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`.
     #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
         self.owed = changes;

@@ -37,8 +37,8 @@ use crate::store::{Change, StoreError};
 
 /// A read-through, write-through cache in front of a [`Store`](crate::Store).
 ///
-/// Dereferences to a [`LoadingCache`] of `Option<V>`, where `None` means that the store has no value
-/// for the key. The handle is cheap to clone.
+/// Dereferences to a [`LoadingCache`] of `Option<V>`, where `None` means that the store has no
+/// value for the key. The handle is cheap to clone.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -54,9 +54,9 @@ use crate::store::{Change, StoreError};
 ///
 /// # Failed writes
 ///
-/// A write goes to the store first. If that fails, the call returns an error, the key is invalidated
-/// on all peers, and the new value is not cached. After a timeout or lost connection the store may
-/// have applied the write anyway, so the key is invalidated again once the store responds. With
+/// A write goes to the store first. If that fails, the call returns an error, the key is
+/// invalidated on all peers, and the new value is not cached. After a timeout or lost connection the store
+/// may have applied the write anyway, so the key is invalidated again once the store responds. With
 /// [`owed_writes`](StoredBuilder::owed_writes), writes are queued while the store is down.
 ///
 /// # Retries and circuit breaker
@@ -123,7 +123,8 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
     ///
     /// # Errors
     ///
-    /// Fails if encoding, publishing or the store fails. [`SaveError`] describes the effect of each.
+    /// Fails if encoding, publishing or the store fails. [`SaveError`] describes the effect of
+    /// each.
     #[doc(alias("insert", "set"))]
     pub async fn put(&self, key: impl AsRef<[u8]>, value: V) -> Result<Saved, SaveError> {
         self.write([(key, Some(value))], None).await
@@ -154,8 +155,8 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
 
     /// Writes up to 256 keys in one atomic store call. A `None` value deletes its key.
     ///
-    /// The caches are updated as a [group write](weft::Cache::begin_write_all). Each value is cached
-    /// with the tags of all values in the call.
+    /// The caches are updated as a [group write](weft::Cache::begin_write_all). Each value is
+    /// cached with the tags of all values in the call.
     ///
     /// # Errors
     ///
