@@ -57,9 +57,9 @@ pub async fn redis<V: Clone + Send + Sync + 'static>(
 /// Starts a [local mesh](weft::presets::local_mesh) with a cache backed by PostgreSQL.
 ///
 /// All processes on this host that use the same `cluster` name share the cache. The name may
-/// contain letters, digits and `_`. The table `weft_shared_{cluster}` is created if it does not exist.
-/// Use this on one host only: processes on other hosts would not receive invalidations. Keep the
-/// returned [`Mesh`] alive while you use the cache.
+/// contain letters, digits and `_`. The table `weft_shared_{cluster}` is created if it does not
+/// exist. Use this on one host only: processes on other hosts would not receive invalidations. Keep
+/// the returned [`Mesh`] alive while you use the cache.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {

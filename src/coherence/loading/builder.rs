@@ -131,8 +131,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     ///
     /// Enable this on all peers of the namespace, with the same [codec name](Codec::name). Only
     /// such peers share loads. A shared value includes its tags and remaining time to live, and
-    /// reflects every invalidation that the requesting peer has applied. A miss costs an extra round
-    /// trip, and an unresponsive peer adds a second.
+    /// reflects every invalidation that the requesting peer has applied. A miss costs an extra
+    /// round trip, and an unresponsive peer adds a second.
     ///
     /// # Limitations
     ///

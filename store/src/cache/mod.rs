@@ -55,9 +55,10 @@ use crate::store::{Change, StoreError};
 /// # Failed writes
 ///
 /// A write goes to the store first. If that fails, the call returns an error, the key is
-/// invalidated on all peers, and the new value is not cached. After a timeout or lost connection the store
-/// may have applied the write anyway, so the key is invalidated again once the store responds. With
-/// [`owed_writes`](StoredBuilder::owed_writes), writes are queued while the store is down.
+/// invalidated on all peers, and the new value is not cached. After a timeout or lost connection
+/// the store may have applied the write anyway, so the key is invalidated again once the store
+/// responds. With [`owed_writes`](StoredBuilder::owed_writes), writes are queued while the store is
+/// down.
 ///
 /// # Retries and circuit breaker
 ///

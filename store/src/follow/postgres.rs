@@ -48,8 +48,8 @@ use super::{Feed, follow, turns_of};
 ///
 /// Each follower keeps one connection from `pool` and borrows another for heartbeats. Give it a
 /// pool of its own, because an exhausted pool delays invalidations. Connect directly or through a
-/// pooler in session mode. PostgreSQL delivers a notification when its transaction commits, and limits
-/// the payload to 8,000 bytes.
+/// pooler in session mode. PostgreSQL delivers a notification when its transaction commits, and
+/// limits the payload to 8,000 bytes.
 #[doc(alias("cdc", "listen"))]
 pub async fn follow_postgres(mesh: &Mesh, namespace: &str, pool: &PgPool, channel: &str) {
     let turns = turns_of(mesh, namespace, channel.as_bytes());

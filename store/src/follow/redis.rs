@@ -22,8 +22,8 @@ use super::{Feed, follow, turns_of};
 ///
 /// Enable keyspace notifications with `notify-keyspace-events KA` in the server's configuration
 /// file. `CONFIG SET` alone does not survive a restart. Redis reports an expired key when it
-/// removes the key, and does not report `FLUSHDB`: call [`Mesh::invalidate_all`] after that command.
-/// Redis Cluster is not supported.
+/// removes the key, and does not report `FLUSHDB`: call [`Mesh::invalidate_all`] after that
+/// command. Redis Cluster is not supported.
 ///
 /// Several processes can follow the same keys. One publishes, and another takes over if it stops,
 /// as with `follow_postgres`.
