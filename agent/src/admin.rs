@@ -1,8 +1,8 @@
-//! The agent's admin interface for a mesh that a service embeds, so that it can be seen as an agent can: by
-//! `weft status`, `members` and `watch`, by Prometheus, and by probes.
+//! The admin HTTP interface for a service that embeds a mesh.
 //!
-//! In: a running mesh and an address. Out: the interface, for as long as it is served. Without the feature `cli`
-//! this is all that the crate has, and it takes no more than an HTTP server.
+//! [`AdminInterface`] serves the routes of `weft agent`, so `weft status`, `weft members`,
+//! `weft watch`, Prometheus and health probes work against the service. This module is available
+//! without the `cli` feature.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,12 @@ use weft::Mesh;
 
 use crate::http::{Admin, BearerToken, Listeners, Namespaces, router, serve};
 
-/// The admin interface of one mesh, bound to its address.
+/// An admin HTTP server for one mesh, bound to an address and ready to [serve](Self::serve).
+///
+/// The routes are listed in `docs/reference/http-api.md`. The `/v1/values` routes are an exception:
+/// they return 404, because they do not expose the service's replicated namespaces.
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -23,36 +28,56 @@ use crate::http::{Admin, BearerToken, Listeners, Namespaces, router, serve};
 /// # Ok(()) }
 /// ```
 ///
-/// Without a token it is for this host, where everybody can read state and metrics. Whoever changes or watches anything
-/// needs the token, or, on loopback, is root or the service's own user.
-#[must_use = "it answers while it is served"]
+/// # Access control
+///
+/// Without a bearer token the server binds only to loopback, where any local user can read status,
+/// members, key IDs and metrics. With a token, only `/livez` and `/readyz` are public.
+///
+/// All other requests need the token. On Linux, a server on loopback also listens on the abstract
+/// Unix socket `weft/ADDRESS`, where root and the service's own user need no token.
+///
+/// The server speaks plain HTTP. Use a TLS proxy if the token crosses a network.
+#[must_use = "requests are not answered until `serve` is awaited"]
 pub struct AdminInterface {
     listeners: Listeners,
     addr: SocketAddr,
     admin: Admin,
 }
 
-/// The interface can't be had.
+/// An error returned by [`AdminInterface::bind`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// The address can't be used.
+    /// The TCP address or its Unix socket could not be bound.
     #[error("{0}")]
     Listen(String),
-    /// The token is too short, or no token.
+    /// The bearer token is not 16 to 1,024 printable ASCII characters without spaces.
     #[error("{0}")]
     Token(String),
-    /// Others than this host could read the state.
-    #[error("{0} is not loopback: others could read this peer's state without a token")]
+    /// The address is not a loopback address and no bearer token was given.
+    #[error(
+        "cannot serve the admin interface on {0} without a bearer token: set a token or use a \
+         loopback address"
+    )]
     Insecure(SocketAddr),
 }
 
 impl AdminInterface {
-    /// Takes the address; with port 0 the system chooses a port. `token`, of 16 to 1,024 printable characters, is asked of
-    /// those who come over the network.
+    /// Binds the admin interface of `mesh` to `addr`.
+    ///
+    /// With port 0 the operating system chooses a port, which [`addr`](Self::addr) returns. `token`
+    /// is the bearer token that clients must present: 16 to 1,024 printable ASCII characters
+    /// without spaces. Surrounding whitespace is ignored.
     ///
     /// # Errors
-    /// [`AdminError`].
+    ///
+    /// - [`AdminError::Token`] if the token is invalid.
+    /// - [`AdminError::Insecure`] if `addr` is not loopback and `token` is `None`.
+    /// - [`AdminError::Listen`] if the address cannot be bound.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a tokio runtime with I/O enabled.
     pub async fn bind(
         mesh: &Mesh,
         addr: impl Into<SocketAddr>,
@@ -69,14 +94,16 @@ impl AdminInterface {
         Ok(Self { listeners, addr, admin })
     }
 
-    /// Where it is.
+    /// Returns the TCP address that the server is bound to.
     #[must_use]
     pub const fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Answers, until this is dropped or the mesh is [left](Mesh::leave): while it answers, the mesh lives, also without
-    /// another handle. Who watches by WebSocket does so until the mesh is left.
+    /// Serves requests until this future is dropped or the peer [leaves](Mesh::leave) the mesh.
+    ///
+    /// The server owns a [`Mesh`] handle, so the peer keeps running even if every other handle is
+    /// dropped. WebSocket watch streams outlive this future and continue until the peer leaves.
     pub async fn serve(self) {
         let mesh = self.admin.mesh().clone();
         tokio::select! {

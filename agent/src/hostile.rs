@@ -1,5 +1,6 @@
-//! What any bytes may do to the decoders of the agent; see [`weft::hostile`], whose functions are here
-//! too.
+//! Fuzz targets for the agent's parsers: configuration, HTTP requests and key files.
+//!
+//! [`targets`] also returns those of [`weft::hostile`], which describes the properties checked.
 
 use crate::config::{check_text, parse_keys};
 use crate::http::any_request;
@@ -16,7 +17,8 @@ fn key_file(bytes: &[u8]) {
     }
 }
 
-/// Decoders of the core, the library and the agent.
+/// Returns the fuzz targets of the protocol core, the library and the agent.
+#[doc(alias = "fuzz")]
 #[must_use]
 pub fn targets() -> Vec<Target> {
     let own = [

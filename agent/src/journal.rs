@@ -1,23 +1,20 @@
-//! What each process of a mesh says it published and applied, on disk, so that an outsider can
-//! compare.
+//! On-disk journals for checking record delivery from outside the mesh.
 //!
-//! The mesh's own counters can't prove the mesh right. So every process under test writes two
-//! journals from what its *caller* sees: one entry for each publish call that returned, and the
-//! batches its watcher was handed. A judge reads the journals of all processes, also of those that
-//! were killed, and compares exact sets: see [`Ledger`].
+//! Tests, benchmarks and `weft demo` use this module; applications do not need it. The mesh's own
+//! counters cannot prove that the mesh is correct, so each process under test writes two journals
+//! from the caller's side: the publish calls that returned, and the batches that its watcher
+//! received. A [`Ledger`] compares the journals of all processes, including killed ones.
 //!
-//! * [`PublishedWriter`] makes one unbuffered system call per record, after publish returned, so
-//!   that a process killed with SIGKILL loses nothing it had been promised. (The kill can fall
-//!   between the return and the write: at most one record per kill is then issued but not in the
-//!   journal. If anyone applied it, the [`Ledger`] still demands it of all.)
-//! * [`AppliedWriter`] buffers; its owner flushes it on a timer and at the end.
-//! * [`Tail`] reads a journal while it is being written. A torn last entry, as a kill leaves it,
-//!   is kept back until the rest arrives, which may be never.
+//! * [`PublishedWriter`] makes one unbuffered write after each publish call returns, so entries
+//!   survive SIGKILL. A kill between the return and the write leaves at most one record out of the
+//!   journal. If any survivor applied that record, the [`Ledger`] still requires it of all.
+//! * [`AppliedWriter`] is buffered. Its owner must flush it periodically and before exiting.
+//! * [`Tail`] reads a journal while it is being written, and withholds a partial last entry until
+//!   the rest arrives.
 //!
-//! Times are `CLOCK_MONOTONIC` in nanoseconds, comparable between processes of one machine.
-//! Integers are little-endian. The format is private to one run of one build: it has no version
-//! to negotiate, only a magic number that tells a journal from another file. Nothing here knows
-//! the mesh: tests, the demo and benchmarks feed it.
+//! Times are nanoseconds of `CLOCK_MONOTONIC`, comparable between processes on one machine.
+//! Integers are little-endian. The format has a magic number but no version, and is valid only
+//! within one run of one build. This module does not depend on the mesh.
 
 mod ledger;
 #[cfg(test)]
@@ -29,16 +26,16 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-/// A stream's name as journals write it: the peer's number and its boot.
+/// Identifies a record stream by its peer and generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// Hash of the peer's name.
     pub peer: u64,
-    /// Its process lifetime.
+    /// Generation of the peer's process. It increases with each restart.
     pub boot: u64,
 }
 
-/// One publish call that returned.
+/// A journal entry for one completed publish call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
     /// Hash of the key.
@@ -47,26 +44,25 @@ pub struct Published {
     pub called_at: u64,
 }
 
-/// Something a watcher was handed.
+/// A journal entry for an event that a watcher received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// Records of one origin with consecutive numbers from `first_seq`.
+    /// Consecutive records of one origin were applied.
     Applied {
-        /// Whose records.
+        /// The stream that the records belong to.
         origin: Origin,
-        /// Number of the first.
+        /// Sequence number of the first record.
         first_seq: u64,
         /// When they were applied, in nanoseconds of the monotonic clock.
         at: u64,
-        /// Hashes of the keys, in the order of their numbers.
+        /// Hashes of the keys, in sequence order.
         hashes: Vec<u64>,
     },
-    /// All that was applied before this time, in nanoseconds of the monotonic clock, has been
-    /// handed out.
+    /// The journal is complete up to this time, in nanoseconds of the monotonic clock.
     UpTo(u64),
-    /// The peer dropped cached entries because records it missed are gone.
+    /// The peer flushed cached entries because it could not recover missed records.
     Flushed,
-    /// The watcher was too slow and this many records went by unseen: the journal is incomplete.
+    /// The watcher fell behind and missed this many records, so the journal is incomplete.
     Lagged(u64),
 }
 
@@ -92,27 +88,27 @@ const KIND_FLUSHED: u64 = 2;
 const KIND_LAGGED: u64 = 3;
 const KIND_UP_TO: u64 = 4;
 
-/// Writes the journal of publish calls; one system call per record.
+/// Writes the journal of publish calls, with one system call per record.
 #[derive(Debug)]
 pub struct PublishedWriter {
     file: File,
 }
 
 impl PublishedWriter {
-    /// Creates the journal of the stream `origin` at `path`, which must not exist.
+    /// Creates a journal for the stream `origin` at `path`.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Returns an error if the file already exists or cannot be written.
     pub fn create(path: &Path, origin: Origin) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
         file.write_all(&bytes_of(&[PUBLISHED_MAGIC, origin.peer, origin.boot]))?;
         Ok(Self { file })
     }
 
-    /// Notes one publish call that returned. The nth call notes the record with number n.
+    /// Appends a completed publish call. The nth entry describes sequence number n.
     ///
     /// # Errors
-    /// Whatever the file system says; the journal is then not to be trusted any more.
+    /// Returns an error if the write fails. The journal is unreliable after that.
     pub fn record(&mut self, published: Published) -> io::Result<()> {
         let mut entry = [0; PUBLISHED_ENTRY_WORDS * WORD];
         entry[..WORD].copy_from_slice(&published.hash.to_le_bytes());
@@ -121,7 +117,9 @@ impl PublishedWriter {
     }
 }
 
-/// Writes the journal of what a watcher saw; buffered.
+/// Writes the journal of watcher events, through a buffer.
+///
+/// Dropping the writer discards buffered entries; call [`flush`](Self::flush) first.
 #[derive(Debug)]
 pub struct AppliedWriter {
     file: File,
@@ -129,20 +127,20 @@ pub struct AppliedWriter {
 }
 
 impl AppliedWriter {
-    /// Creates the journal at `path`, which must not exist.
+    /// Creates a journal at `path`.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Returns an error if the file already exists or cannot be written.
     pub fn create(path: &Path) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
         file.write_all(&bytes_of(&[APPLIED_MAGIC]))?;
         Ok(Self { file, buffer: Vec::with_capacity(APPLIED_BUFFER_BYTES) })
     }
 
-    /// Notes that the records of `origin` from `first_seq` on were applied at `at`.
+    /// Appends consecutive records of `origin`, starting at `first_seq`, applied at time `at`.
     ///
     /// # Errors
-    /// Whatever the file system says when the buffer had to be written.
+    /// Returns an error if the buffer was full and could not be written.
     pub fn applied(
         &mut self,
         origin: Origin,
@@ -158,18 +156,18 @@ impl AppliedWriter {
         Ok(())
     }
 
-    /// Notes a flush.
+    /// Appends a cache flush event.
     ///
     /// # Errors
-    /// Whatever the file system says when the buffer had to be written.
+    /// Returns an error if the buffer was full and could not be written.
     pub fn flushed(&mut self) -> io::Result<()> {
         self.block([KIND_FLUSHED, 0, 0, 0, 0, 0])
     }
 
-    /// Notes that `records` went by unseen.
+    /// Appends the number of records that the watcher missed.
     ///
     /// # Errors
-    /// Whatever the file system says when the buffer had to be written.
+    /// Returns an error if the buffer was full and could not be written.
     pub fn lagged(&mut self, records: u64) -> io::Result<()> {
         self.block([KIND_LAGGED, 0, 0, 0, records, 0])
     }
@@ -182,11 +180,10 @@ impl AppliedWriter {
         Ok(())
     }
 
-    /// Hands the buffer to the operating system, and notes that the journal is complete up to the
-    /// time `now`.
+    /// Marks the journal complete up to time `now` and writes the buffer, without `fsync`.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Returns an error if the write fails.
     pub fn flush(&mut self, now: u64) -> io::Result<()> {
         self.buffer.extend_from_slice(&bytes_of(&[KIND_UP_TO, 0, 0, 0, 0, now]));
         self.write_buffer()
@@ -199,7 +196,7 @@ impl AppliedWriter {
     }
 }
 
-/// Follows a journal that grows; keeps a torn end back.
+/// Reads a growing journal incrementally, withholding a partially written last entry.
 #[derive(Debug)]
 pub struct Tail {
     path: PathBuf,
@@ -211,16 +208,16 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// A reader of the journal at `path`, which need not exist yet.
+    /// Creates a reader for the journal at `path`, which need not exist yet.
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
         Self { path, file: None, header: Vec::new(), pending: Vec::new() }
     }
 
-    /// The publish calls noted since the last time, each given to `each` with the stream's name.
+    /// Calls `each` for every publish call appended since the previous read.
     ///
     /// # Errors
-    /// When the file can't be read or is no such journal.
+    /// Returns an error if the file cannot be read or was not written by a [`PublishedWriter`].
     pub fn published(&mut self, mut each: impl FnMut(Origin, Published)) -> io::Result<()> {
         let words = self.read_on(PUBLISHED_HEADER_WORDS, PUBLISHED_MAGIC)?;
         let &[_, peer, boot] = self.header.as_slice() else { return Ok(()) };
@@ -232,10 +229,10 @@ impl Tail {
         Ok(())
     }
 
-    /// What the watcher noted since the last time, given to `each` in order.
+    /// Calls `each`, in order, for every watcher event appended since the previous read.
     ///
     /// # Errors
-    /// When the file can't be read or is no such journal.
+    /// Returns an error if the file cannot be read or was not written by an [`AppliedWriter`].
     pub fn observed(&mut self, mut each: impl FnMut(Observed)) -> io::Result<()> {
         let words = self.read_on(APPLIED_HEADER_WORDS, APPLIED_MAGIC)?;
         let mut rest = words.as_slice();

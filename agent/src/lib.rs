@@ -1,8 +1,45 @@
-//! The `weft` command: an agent that runs one peer of a mesh, its admin interface, the clients that
-//! ask it, and the demo.
+//! The `weft` command and the admin HTTP interface for [`weft`] meshes.
 //!
-//! It stands on the library [`weft`] as any program does, by its public interface. Programs that embed
-//! a mesh need [`admin`] of it at most, and no default features for that.
+//! Weft keeps in-process caches coherent across a cluster. This crate provides:
+//!
+//! - The `weft` binary. `weft agent` runs a standalone peer; subcommands such as `weft status` and
+//!   `weft invalidate` are clients of a peer's admin interface. Install it from a checkout with
+//!   `cargo install --locked --path agent`.
+//! - [`admin::AdminInterface`], which serves the same interface from a service that embeds a mesh:
+//!   status, Prometheus metrics, health checks, invalidation and watching.
+//!
+//! The crate uses only the public API of [`weft`].
+//!
+//! # Example
+//!
+//! Serve the admin interface next to an embedded mesh:
+//!
+//! ```
+//! use weft_agent::admin::AdminInterface;
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mesh = weft::Mesh::standalone("shop").start().await?;
+//!
+//!     // Port 0 picks a free port. The command-line clients default to 7980.
+//!     let admin = AdminInterface::bind(&mesh, ([127, 0, 0, 1], 0), None).await?;
+//!     println!("try: weft status --agent http://{}", admin.addr());
+//!     tokio::spawn(admin.serve());
+//!
+//!     // Run the service here.
+//!
+//!     mesh.leave().await;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! See `docs/operations/deployment.md` for running agents and `docs/reference/http-api.md` for the
+//! routes.
+//!
+//! # Feature flags
+//!
+//! - `cli` (default): the `weft` binary and the `cli`, `hostile` and `journal` modules. A service
+//!   that needs only [`admin`] should set `default-features = false`.
 
 #![deny(unsafe_code)]
 
@@ -21,3 +58,7 @@ mod http;
 #[cfg(feature = "cli")]
 pub mod journal;
 mod telemetry;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/operations/deployment.md")]
+struct Deployment;

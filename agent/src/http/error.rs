@@ -1,4 +1,4 @@
-//! Refusals, as JSON: `{"error": "..."}` and the status code.
+//! Error responses: a status code and the JSON body `{"error": "..."}`.
 
 use axum::Json;
 use axum::extract::rejection::JsonRejection;
@@ -41,7 +41,7 @@ impl From<JsonRejection> for ApiError {
     fn from(rejection: JsonRejection) -> Self {
         let message = match &rejection {
             JsonRejection::MissingJsonContentType(_) => {
-                "the body must be JSON and say so: add the header Content-Type: application/json"
+                "the request body must be JSON: add the header Content-Type: application/json"
                     .to_owned()
             }
             other => other.body_text(),

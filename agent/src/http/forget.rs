@@ -1,4 +1,4 @@
-//! `POST /v1/forget`: an operator says that a peer is gone for good.
+//! `POST /v1/forget`: declares a peer permanently gone, so the horizon stops waiting for it.
 
 use axum::Json;
 use axum::extract::State;
@@ -16,7 +16,11 @@ pub(super) async fn forget(
     let Json(request) = request?;
     let forgotten = tokio::time::timeout(LOOP_TIMEOUT, admin.mesh.forget(&request.peer))
         .await
-        .map_err(|_| ApiError::unavailable("the loop does not answer".to_owned()))?
+        .map_err(|_| {
+            ApiError::unavailable(
+                "the mesh event loop did not respond; the request may still take effect",
+            )
+        })?
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let reason = (forgotten == 0).then(|| {
         let members = admin.mesh.members();

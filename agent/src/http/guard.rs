@@ -1,14 +1,13 @@
-//! Turns away what must not get in, before anything else looks at the request.
+//! Middleware that validates and authorises every request before it is routed.
 //!
-//! *Web pages.* A page in an operator's browser can make it send requests to `127.0.0.1`. Two checks
-//! stop it: the `Host` must be an address or `localhost` (a page that had its own name resolve to
-//! loopback still sends that name), and a request with an `Origin` must come from this very host and
-//! port. Requests without `Origin` are from tools. A `POST` needs `Content-Type: application/json` as
-//! well, which a page can't send without being asked for permission first.
+//! **Browser attacks.** A web page can make an operator's browser send requests to `127.0.0.1`. To
+//! prevent DNS rebinding, `Host` must be an IP address or `localhost`. To prevent cross-site
+//! request forgery, `Origin`, if present, must match that host and port. Handlers also require
+//! `Content-Type: application/json` on a `POST`, which forces a CORS preflight.
 //!
-//! *Strangers.* What changes keys, members or caches, or shows the application's keys, wants the token,
-//! or a user who needs none ([`super::listen`]), always. Where there is no token, everybody who reaches
-//! the interface may look at this peer's state. How healthy it is, is told to all.
+//! **Authorisation.** Requests that change keys, members or caches, or that reveal application
+//! keys, always need the bearer token or a trusted local user ([`super::listen`]). If no token is
+//! configured, any client can read the peer's state. Health checks are always public.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -73,8 +72,11 @@ impl Guard {
         let time = if may_wait { REQUEST_TIMEOUT + WAIT_TIMEOUT_MAX } else { REQUEST_TIMEOUT };
         match tokio::time::timeout(time, next.run(request)).await {
             Ok(response) => response,
-            Err(_) => ApiError::new(StatusCode::REQUEST_TIMEOUT, "the request took too long")
-                .into_response(),
+            Err(_) => ApiError::new(
+                StatusCode::REQUEST_TIMEOUT,
+                format!("the request timed out after {time:?}"),
+            )
+            .into_response(),
         }
     }
 
@@ -83,9 +85,11 @@ impl Guard {
         let connection = request.extensions().get::<Arc<Connection>>();
         let has_token = self.token.as_ref().is_some_and(|token| token.is_in(request.headers()));
         if let Some(connection) = connection.filter(|each| each.trusted || has_token) {
-            let permit = Arc::clone(&self.known)
-                .try_acquire_owned()
-                .map_err(|_| ApiError::unavailable("too many requests are under way"))?;
+            let permit = Arc::clone(&self.known).try_acquire_owned().map_err(|_| {
+                ApiError::unavailable(format!(
+                    "too many requests in flight (limit {KNOWN_REQUESTS_MAX}); retry later"
+                ))
+            })?;
             return Ok(Some(Known { _busy: Busy::new(Arc::clone(connection)), _permit: permit }));
         }
         let path = request.uri().path();
@@ -95,15 +99,15 @@ impl Guard {
         }
         let lacks = match self.token {
             Some(_) if request.headers().contains_key(AUTHORIZATION) => {
-                "the agent has another token"
+                "the bearer token does not match the agent's token"
             }
-            Some(_) => "this needs the agent's token, as `Authorization: Bearer ...`",
-            None => "this needs a token, and the agent was started without one",
+            Some(_) => "a bearer token is required: send `Authorization: Bearer TOKEN`",
+            None => "a bearer token is required, but the agent has none configured",
         };
         let socket =
             connection.and_then(|each| each.socket.as_ref()).map_or_else(String::new, |name| {
                 format!(
-                    "; or come as root or the agent's own user by its Unix socket: \
+                    "; root and the agent's own user can use the Unix socket instead: \
                  curl --abstract-unix-socket {name} http://localhost{path}"
                 )
             });
@@ -114,14 +118,13 @@ impl Guard {
 fn check(request: &Request) -> Result<(), ApiError> {
     let uri_bytes = request.uri().path_and_query().map_or(0, |uri| uri.as_str().len());
     if uri_bytes > URI_BYTES_MAX {
-        let message = format!("the address has {uri_bytes} bytes; at most {URI_BYTES_MAX}");
+        let message = format!("the URL is too long: {uri_bytes} bytes, at most {URI_BYTES_MAX}");
         return Err(ApiError::new(StatusCode::URI_TOO_LONG, message));
     }
     // Further on, whatever is no text would be replaced by other characters without a word.
     if !request.uri().path_and_query().is_none_or(|uri| is_text(uri.as_str())) {
         return Err(ApiError::bad_request(
-            "the address is not UTF-8, or has a % that begins no escape; a key of other bytes goes \
-             into key_hex",
+            "the URL is not valid percent-encoded UTF-8; pass binary keys in key_hex",
         ));
     }
     check_headers(request.headers())
@@ -143,13 +146,15 @@ fn is_text(uri: &str) -> bool {
 fn check_headers(headers: &HeaderMap) -> Result<(), ApiError> {
     let mut hosts = headers.get_all(HOST).iter();
     let (Some(host), None) = (hosts.next(), hosts.next()) else {
-        return Err(ApiError::bad_request("exactly one Host header is needed"));
+        return Err(ApiError::bad_request("exactly one Host header is required"));
     };
-    let host = host.to_str().map_err(|_| ApiError::bad_request("the Host header is not text"))?;
+    let host = host
+        .to_str()
+        .map_err(|_| ApiError::bad_request("the Host header is not printable ASCII"))?;
     if !is_address_or_localhost(host) {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
-            "use an IP address or localhost in the URL, not a host name",
+            "host names are rejected to prevent DNS rebinding: use an IP address or localhost",
         ));
     }
     let same_origin = |origin: &str| {
@@ -159,7 +164,7 @@ fn check_headers(headers: &HeaderMap) -> Result<(), ApiError> {
         if !origin.to_str().is_ok_and(same_origin) {
             return Err(ApiError::new(
                 StatusCode::FORBIDDEN,
-                "requests from web pages are refused",
+                "cross-origin requests are not allowed: Origin must match the Host header",
             ));
         }
     }

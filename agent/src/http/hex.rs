@@ -1,4 +1,4 @@
-//! Keys are bytes and JSON is text: keys that aren't UTF-8 travel as hexadecimal digits.
+//! Hexadecimal encoding for keys and values that are not valid UTF-8 and so cannot be JSON strings.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Any bytes as a connection to the interface, for tests of what they may do.
+//! Fuzz target that feeds arbitrary bytes to the admin interface as one HTTP connection.
 
 use std::sync::Arc;
 

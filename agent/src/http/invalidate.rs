@@ -1,9 +1,8 @@
-//! `POST /v1/invalidate`: publishes invalidations for tools that aren't the application.
-//! `GET /v1/acks`: who has applied one by now.
+//! `POST /v1/invalidate` publishes invalidations; `GET /v1/acks` lists their acknowledgements.
 //!
-//! Everything is checked before anything is published, so a 400 means that nothing happened. When
-//! the queue stays full the answer is 503 and says how many had gone out; sending the whole
-//! request again is safe, since invalidating twice costs one more miss.
+//! The whole request is validated before anything is published, so a 400 has no effect. If the
+//! publish queue stays full, the response is a 503 with the number of records already published.
+//! Retrying the whole request is safe: a repeated invalidation costs at most one more cache miss.
 
 use std::time::Duration;
 
@@ -32,7 +31,8 @@ pub(super) async fn invalidate(
     let (mesh, namespace) = (&admin.mesh, &request.namespace);
     if admin.held.has(namespace) {
         let message = format!(
-            "the mesh holds the values of {namespace:?}: they are deleted, not invalidated"
+            "cannot invalidate {namespace:?}: it is a replicated namespace; use `weft delete` or \
+             /v1/values/delete"
         );
         return Err(ApiError::bad_request(message));
     }
@@ -41,19 +41,23 @@ pub(super) async fn invalidate(
     let count = keys.len() + keys_hex.len() + tags.len() + prefixes.len() + patterns.len();
     if request.all {
         if count > 0 {
-            return Err(ApiError::bad_request("all and anything else exclude each other"));
+            return Err(ApiError::bad_request(
+                "\"all\" cannot be combined with keys, tags, prefixes or patterns",
+            ));
         }
         let publishes = publish(&request, vec![mesh.invalidate_all(namespace)]);
         return wait(&admin, &request, mesh.invalidate_all(namespace), publishes).await;
     }
     if count == 0 {
-        return Err(ApiError::bad_request("no keys; to drop all, say \"all\": true"));
+        return Err(ApiError::bad_request(
+            "no keys given: pass keys, tags, prefixes, patterns or \"all\": true",
+        ));
     }
     if count > INVALIDATE_KEYS_MAX {
-        let message = format!("{count} keys; at most {INVALIDATE_KEYS_MAX} in a request");
+        let message = format!("too many keys: {count}, at most {INVALIDATE_KEYS_MAX} per request");
         return Err(ApiError::bad_request(message));
     }
-    let no_hex = || ApiError::bad_request("keys_hex holds something else");
+    let no_hex = || ApiError::bad_request("keys_hex must contain pairs of hexadecimal digits");
     let bytes: Vec<Vec<u8>> = keys_hex
         .iter()
         .map(|digits| from_hex(digits).ok_or_else(no_hex))
@@ -83,7 +87,9 @@ async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(),
         return Ok(());
     };
     if !(only_peers.is_empty() && only_zones.is_empty()) {
-        return Err(ApiError::bad_request("what names peers or zones goes to no other region"));
+        return Err(ApiError::bad_request(
+            "an invalidation that targets peers or zones cannot be sent to other regions",
+        ));
     }
     let carried = regions(admin).await?.carried();
     if !carried.is_empty() && !carried.contains(namespace) {
@@ -125,7 +131,7 @@ async fn publish<K: AsRef<[u8]> + Send>(
     let last = match (request.acked, all.pop()) {
         (Some(peers), Some(last)) => Some(acked(request, last.acked(peers))?),
         (None, Some(_)) if request.zones.is_some() || request.timeout_ms.is_some() => {
-            return Err(ApiError::bad_request("zones and timeout_ms need acked"));
+            return Err(ApiError::bad_request("zones and timeout_ms require acked"));
         }
         (_, last) => {
             all.extend(last);
@@ -176,7 +182,11 @@ fn said<'a, K: AsRef<[u8]>>(
 fn acked<'a>(request: &InvalidateRequest, acked: Acked<'a>) -> Result<Acked<'a>, ApiError> {
     let timeout = request.timeout_ms.map_or(ACK_TIMEOUT_MAX, Duration::from_millis);
     if timeout > ACK_TIMEOUT_MAX {
-        let message = format!("timeout_ms is at most {}", ACK_TIMEOUT_MAX.as_millis());
+        let message = format!(
+            "timeout_ms is too large: {}, at most {}",
+            timeout.as_millis(),
+            ACK_TIMEOUT_MAX.as_millis()
+        );
         return Err(ApiError::bad_request(message));
     }
     let acked = acked.zones(request.zones.unwrap_or_default()).timeout(timeout);

@@ -1,7 +1,7 @@
-//! `/v1/keys`: which keys this peer accepts, and changing them.
+//! `/v1/keys`: lists and rotates the keys in this peer's keyring.
 //!
-//! A refusal that depends on other peers is a 409 and names them; nothing has changed then. Keys
-//! come in and never go out: answers and errors show ids only.
+//! A step that would cut off other peers returns 409, names those peers and changes nothing.
+//! Responses and errors contain key IDs only, never key material.
 
 use axum::Json;
 use axum::extract::State;
@@ -36,7 +36,7 @@ pub(super) async fn add(
         .map_err(|error| ApiError::bad_request(format!("{error}")))?;
     let id = key.id();
     done(admin.mesh.add_key(key).await)?;
-    tracing::info!(key = %id, "a key was added");
+    tracing::info!(key = %id, "added a key to the keyring");
     Ok(list(State(admin)).await)
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn use_key(
 ) -> Result<Json<KeysDocument>, ApiError> {
     let id = id_of(request)?;
     done(admin.mesh.use_key(id).await)?;
-    tracing::info!(key = %id, "packets are closed with another key");
+    tracing::info!(key = %id, "changed the key that encrypts outgoing packets");
     Ok(list(State(admin)).await)
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn drop_key(
 ) -> Result<Json<KeysDocument>, ApiError> {
     let id = id_of(request)?;
     done(admin.mesh.drop_key(id).await)?;
-    tracing::info!(key = %id, "a key was dropped");
+    tracing::info!(key = %id, "removed a key from the keyring");
     Ok(list(State(admin)).await)
 }
 

@@ -1,4 +1,4 @@
-//! Every maximum of the admin interface, each with the reason for its number.
+//! Size, concurrency and time limits of the admin interface, with the reason for each value.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! Where requests come in, and which of them need no token.
+//! TCP and Unix socket listeners, with peer-credential authentication.
 //!
-//! Beside its TCP address an interface on loopback has a Unix socket, named by that address, to which
-//! the kernel tells who connects. Whoever could change the agent anyway, its own user and root, needs
-//! no token there. Everybody else is served as over TCP. The socket has no file: it is in Linux's
-//! abstract namespace, which belongs to the same network namespace as the address, and ends with the
-//! process. Elsewhere there is only TCP, and changes need a token.
+//! On Linux, an interface on loopback also listens on a Unix socket named after its TCP address.
+//! The kernel reports the connecting user. Root and the agent's own user could control the process
+//! anyway, so they need no token; other users are treated like TCP clients. The socket is in the
+//! abstract namespace: it has no file, belongs to the same network namespace as the address, and
+//! disappears with the process. Other systems have only TCP, so changes there need a token.
 
 use std::io;
 use std::net::SocketAddr;

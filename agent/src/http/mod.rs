@@ -1,26 +1,23 @@
-//! The admin interface: a small HTTP/1.1 server on loopback for operators and their tools.
+//! The admin interface: a small HTTP/1.1 server for operators and their tools.
 //!
-//! | path | answer |
+//! | Route | Purpose |
 //! | --- | --- |
-//! | `GET /v1/status` | this peer: streams, queue, socket, warnings |
-//! | `GET /v1/members` | everyone this peer knows |
-//! | `POST /v1/invalidate` | publishes invalidations: `{"namespace", "keys", "tags", ...}` |
-//! | `GET /v1/acks` | who has applied a record by now: `boot` and `seq` |
-//! | `GET /v1/keys`, `POST /v1/keys/add`, `use`, `drop` | the keys, and changing them |
-//! | `POST /v1/forget` | stops waiting for a peer that is gone for good: `{"peer"}` |
-//! | `GET /v1/regions`, `POST /v1/regions/pause`, `resync` | the other regions; takes in nothing from one, or doubts what came |
-//! | `/v1/operations`, `GET /v1/why` | how far a write has come there; where it would go |
-//! | `POST /v1/lease`, `/v1/publish` | keeps a lease alive or ends it; tells those who watch a key something |
-//! | `GET /v1/watch` | records as they are applied: lines of JSON, server-sent events, or a WebSocket |
-//! | `GET /v1/values`, `/v1/values/dump`, `POST /v1/values/set`, `delete` | values that the agent holds |
-//! | `GET /metrics` | Prometheus text |
-//! | `GET /livez`, `GET /readyz` | 200 or 503, with the gates listed |
+//! | `GET /v1/status`, `/v1/members` | State of this peer; membership list |
+//! | `POST /v1/invalidate`, `GET /v1/acks` | Publish invalidations; read acknowledgements |
+//! | `GET /v1/keys`, `POST /v1/keys/add`, `use`, `drop` | List and rotate encryption keys |
+//! | `POST /v1/forget` | Stop waiting for a permanently failed peer |
+//! | `GET /v1/regions`, `POST /v1/regions/pause`, `resync` | Inspect and control region links |
+//! | `/v1/operations`, `GET /v1/why` | Cross-region progress and routing of a write |
+//! | `POST /v1/lease`, `/v1/publish` | Grant or revoke a lease; send a message to watchers |
+//! | `GET /v1/watch` | Event stream: NDJSON, server-sent events or WebSocket |
+//! | `GET /v1/values`, `/v1/values/dump`, `POST /v1/values/set`, `delete` | Replicated values |
+//! | `GET /metrics`, `/livez`, `/readyz` | Prometheus metrics and health checks |
 //!
-//! JSON has its own structs ([`types`]), so that internals can change without changing what
-//! scripts read. Requests pass [`guard`] first: nothing that a web page could have sent gets in.
-//! Every wait and every size has a limit ([`limits`]). Changes always want a token, or a user who
-//! could change the agent anyway ([`listen`]). It holds a [`Mesh`](weft::Mesh) handle and never
-//! touches the loop behind it.
+//! `docs/reference/http-api.md` is the full reference. The JSON schema has its own structs
+//! ([`types`]), so library types can change without breaking scripts. Every request first passes
+//! [`guard`], which rejects cross-origin requests and checks authorisation. Changes need the bearer
+//! token or a trusted local user ([`listen`]). All sizes and waits are bounded ([`limits`]).
+//! Handlers use a [`Mesh`](weft::Mesh) handle and never access the event loop directly.
 
 mod error;
 mod forget;

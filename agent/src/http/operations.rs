@@ -1,5 +1,7 @@
-//! `POST /v1/operations`: how far a write has come in other regions, now or when it is far enough. `GET /v1/operations`: what became of
-//! all who waited.
+//! Cross-region progress of writes.
+//!
+//! `POST /v1/operations` reports or waits for the stage that a write has reached in other regions.
+//! `GET /v1/operations` returns statistics about those waits.
 
 use std::time::Duration;
 
@@ -35,12 +37,15 @@ pub(super) async fn admit<'a>(
     if asked.timeout_ms.is_some_and(|ms| Duration::from_millis(ms) > WAIT_TIMEOUT_MAX) {
         let most = WAIT_TIMEOUT_MAX.as_secs();
         return Err(ApiError::bad_request(format!(
-            "other regions are waited for {most} s at most"
+            "the timeout for other regions is too long: at most {most} s"
         )));
     }
     check_targets(admin, &asked.regions).await?;
-    let full =
-        |_| ApiError::unavailable(format!("{WAITS_MAX} requests wait for other regions already"));
+    let full = |_| {
+        ApiError::unavailable(format!(
+            "too many requests are waiting for other regions (limit {WAITS_MAX}); retry later"
+        ))
+    };
     admin.waits.try_acquire().map_err(full)
 }
 
@@ -72,9 +77,9 @@ pub(super) async fn follow(
     let Json(OperationRequest { id, wait }) = request?;
     let regions = regions(&admin).await?;
     let id: ConsistencyToken = match id {
-        Some(id) => id
-            .parse()
-            .map_err(|_| ApiError::bad_request("the id is none of an operation: w1-..."))?,
+        Some(id) => id.parse().map_err(|_| {
+            ApiError::bad_request("invalid operation ID: expected an ID of the form w1-...")
+        })?,
         None => regions.id().await?,
     };
     let Some(asked) = wait else {
@@ -103,7 +108,7 @@ pub(super) async fn stats(
     rules.pending = query.pending.unwrap_or(rules.pending);
     rules.latency = query.latency_ms.map_or(rules.latency, Duration::from_millis);
     if !(0.0..=1.0).contains(&rules.success_rate) {
-        return Err(ApiError::bad_request("success_rate is 0 to 1"));
+        return Err(ApiError::bad_request("success_rate must be between 0 and 1"));
     }
     let stats = regions(&admin).await?.stats();
     Ok(Json(OperationsDocument {

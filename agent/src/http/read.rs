@@ -1,4 +1,4 @@
-//! Answers that only look: status, members, health.
+//! Read-only routes: status, members and health checks.
 
 use axum::Json;
 use axum::extract::State;
@@ -15,7 +15,10 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     let links = gateway.regions.into_iter().map(Link::from).collect();
     let mut status = StatusDocument::new(admin.mesh.status(), admin.gates(), links);
     let unlike = gateway.unlike.iter().map(|name| {
-        format!("{name} carries other namespaces between regions than this peer: all gateways here have to carry the same")
+        format!(
+            "gateway {name} forwards different namespaces than this peer; give all gateways of a \
+             region the same `carry` setting"
+        )
     });
     status.warnings.extend(unlike);
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })
@@ -31,9 +34,9 @@ pub(super) async fn members(State(admin): State<Admin>) -> Json<Members> {
 pub(super) async fn livez(State(admin): State<Admin>) -> (StatusCode, Json<HealthDocument>) {
     let turns = admin.refresh_older(HEALTH_AGE_MAX).await;
     let late = if admin.mesh.is_running() {
-        format!("the loop has not answered for {LOOP_TIMEOUT:?}")
+        format!("the mesh event loop did not respond within {LOOP_TIMEOUT:?}")
     } else {
-        "the loop has ended".to_owned()
+        "the mesh event loop has stopped".to_owned()
     };
     answer(vec![Gate::new("loop", turns, &late)])
 }

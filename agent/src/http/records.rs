@@ -1,4 +1,4 @@
-//! `POST /v1/lease` and `POST /v1/publish`: what an agent can say for programs beside invalidations.
+//! `POST /v1/lease` grants or revokes a lease; `POST /v1/publish` sends a message to watchers.
 
 use std::time::Duration;
 
@@ -59,9 +59,12 @@ pub(super) async fn publish(
     let Json(MessageRequest { namespace, key, message, message_hex }) = request?;
     let message = match (message, message_hex) {
         (Some(text), None) => text.into_bytes(),
-        (None, Some(digits)) => from_hex(&digits)
-            .ok_or_else(|| ApiError::bad_request("message_hex holds something else"))?,
-        _ => return Err(ApiError::bad_request("one of message and message_hex is wanted")),
+        (None, Some(digits)) => from_hex(&digits).ok_or_else(|| {
+            ApiError::bad_request("message_hex must contain pairs of hexadecimal digits")
+        })?,
+        _ => {
+            return Err(ApiError::bad_request("exactly one of message and message_hex is required"));
+        }
     };
     published(admin.mesh.publish(&namespace, key, message)).await
 }

@@ -1,5 +1,8 @@
-//! `GET /v1/regions`: the other regions. `POST /v1/regions/pause`: takes in nothing from one, or goes on. `POST /v1/regions/resync`: doubts
-//! what came from one. `GET /v1/why`: to which of them a change of a key goes.
+//! Routes for inspecting and controlling links to other regions.
+//!
+//! `GET /v1/regions` lists the regions. `POST /v1/regions/pause` stops or resumes imports from one,
+//! and `POST /v1/regions/resync` flushes the forwarded namespaces. `GET /v1/why` explains which
+//! regions receive changes to a key.
 
 use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
@@ -18,7 +21,8 @@ pub(super) async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {
     let opened = timeout(ACK_TIMEOUT_MAX, admin.regions());
     let late = || {
         ApiError::unavailable(
-            "what gateways say is yet to be had from other peers; do all say --separate-regions?",
+            "timed out fetching gateway state from other peers; check that every peer sets \
+             --separate-regions",
         )
     };
     opened.await.map_err(|_| late())?.map_err(|error| ApiError::unavailable(error.to_string()))
@@ -26,7 +30,8 @@ pub(super) async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {
 
 async fn list_of(regions: &Regions) -> Result<Json<RegionsDocument>, ApiError> {
     let list = timeout(ACK_TIMEOUT_MAX, regions.list()).await;
-    let list = list.map_err(|_| ApiError::unavailable("the gateways don't answer"))?;
+    let list =
+        list.map_err(|_| ApiError::unavailable("timed out waiting for this region's gateways"))?;
     let rows = list.into_iter().map(Into::into).collect();
     Ok(Json(RegionsDocument { schema: SCHEMA, carried: regions.carried(), regions: rows }))
 }
@@ -42,10 +47,10 @@ fn linked(regions: &Regions, region: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = if names.is_empty() {
-        "no gateway of this region is alive".to_owned()
+        "this region has no live gateway".to_owned()
     } else {
         let names = names.into_iter().collect::<Vec<_>>().join(", ");
-        format!("no gateway here has a link with region {region:?}, only with {names}")
+        format!("no gateway has a link to region {region:?}; linked regions: {names}")
     };
     Err(ApiError::bad_request(message))
 }
@@ -71,7 +76,11 @@ pub(super) async fn pause(
     let regions = regions(&admin).await?;
     linked(regions, &region)?;
     let said = timeout(LOOP_TIMEOUT, regions.pause(&region, paused)).await;
-    let said = said.map_err(|_| ApiError::unavailable("the loop does not answer"))?;
+    let said = said.map_err(|_| {
+        ApiError::unavailable(
+            "the mesh event loop did not respond; the request may still take effect",
+        )
+    })?;
     said.map_err(|error| ApiError::unavailable(error.to_string()))?;
     list_of(regions).await
 }
@@ -83,7 +92,11 @@ pub(super) async fn resync(
     let Json(ResyncRequest { region }) = request?;
     let regions = regions(&admin).await?;
     linked(regions, &region)?;
-    let cut = |_| ApiError::unavailable(format!("the way from region {region:?} is cut or paused"));
+    let cut = |_| {
+        ApiError::unavailable(format!(
+            "cannot resync region {region:?}: its link is down or paused"
+        ))
+    };
     regions.resync(&region, ACK_TIMEOUT_MAX).await.map_err(cut)?;
     list_of(regions).await
 }
@@ -108,9 +121,11 @@ pub(super) async fn why(
     let is_named = |row: &RegionRow| named.as_ref().is_none_or(|all| all.contains(&&*row.region));
     regions.retain(|row| is_carried && is_named(row));
     let why = match scope {
-        _ if !is_carried => format!("no live gateway carries {namespace}"),
-        Some(scope) => format!("gateways carry {namespace}, and its scope is `{scope}`"),
-        None => format!("gateways carry {namespace}, and no scope matches the key"),
+        _ if !is_carried => format!("no live gateway forwards {namespace}"),
+        Some(scope) => {
+            format!("gateways forward {namespace}, and the key matches the scope `{scope}`")
+        }
+        None => format!("gateways forward {namespace}, and no scope matches the key"),
     };
     Ok(Json(WhyAnswer { schema: SCHEMA, why, scope: scope.map(ToString::to_string), regions }))
 }

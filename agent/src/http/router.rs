@@ -1,4 +1,4 @@
-//! Which path is answered by whom.
+//! The route table and the state shared by handlers.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -122,7 +122,7 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/readyz", get(read::readyz))
         .fallback(async || ApiError::new(StatusCode::NOT_FOUND, "no such path"))
         .method_not_allowed_fallback(async || {
-            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path wants another method")
+            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed for this path")
         })
         .layer(DefaultBodyLimit::max(INVALIDATE_BODY_BYTES_MAX))
         .layer(from_fn(move |request, next| Arc::clone(&guard).pass(request, next)))

@@ -1,8 +1,8 @@
-//! Feeds connections to the router, within the limits.
+//! The accept loop and connection limit.
 //!
-//! When all places are taken, the connection that has been silent for longest gives way to a new one,
-//! so that whoever only holds connections open shuts nobody out, least of all a health check. What is
-//! being done for someone who has shown a secret is not broken off.
+//! At the limit, a new connection evicts the least recently served one, so idle clients cannot lock
+//! out others, including health checks. A connection with an authenticated request in flight is
+//! never evicted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! A response body that is made chunk by chunk by an async function, only as fast as it is read.
+//! A streaming response body with backpressure: each chunk is produced only on demand.
 
 use std::convert::Infallible;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! The interface over real connections: answers, refusals and limits.
+//! Tests of responses, errors and limits over real connections.
 
 mod failed;
 mod strangers;
@@ -219,17 +219,17 @@ fn invalidations_are_published_or_refused_as_a_whole() {
     let many = vec!["x"; INVALIDATE_KEYS_MAX + 1];
     for (body, words) in [
         (json!({"namespace": "users", "keys": []}), "no keys"),
-        (json!({"namespace": "users", "keys": ["a"], "all": true}), "exclude"),
+        (json!({"namespace": "users", "keys": ["a"], "all": true}), "cannot be combined"),
         (json!({"namespace": "", "all": true}), "not valid"),
         (json!({"namespace": "", "keys": ["a"]}), "not valid"),
         (json!({"namespace": "users", "keys": ["a", long]}), "at most 65536"),
         (json!({"namespace": "users", "keys": many}), "at most 10000"),
         (json!({"namespace": "users", "keys_hex": ["0"]}), "keys_hex"),
-        (json!({"namespace": "users", "tags": ["a"], "all": true}), "exclude"),
+        (json!({"namespace": "users", "tags": ["a"], "all": true}), "cannot be combined"),
         (json!({"namespace": "users", "keys": ["a"], "tags": [""]}), "1 to 256"),
         (json!({"namespace": "users", "keys": ["a"], "patterns": ["*"]}), "has to begin with"),
         (json!({"namespace": "users", "keys": ["a"], "reason": long}), "at most 128"),
-        (json!({"namespace": "users", "keys": ["a"], "zones": 1}), "need acked"),
+        (json!({"namespace": "users", "keys": ["a"], "zones": 1}), "require acked"),
         (json!({"namespace": "users", "keys": ["a"], "only_peers": ["b"]}), "is known"),
         (json!({"namespace": "users", "tags": ["a"], "cascade": true}), "cascade"),
         (json!({"namespace": "users", "keys": ["a"], "acked": 0, "timeout_ms": 0}), "zero"),

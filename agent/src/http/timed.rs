@@ -1,4 +1,4 @@
-//! A stream that gives up on a client who doesn't read.
+//! A stream wrapper with a write timeout, which disconnects clients that stop reading.
 
 use std::future::Future;
 use std::io;

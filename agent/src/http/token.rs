@@ -1,4 +1,4 @@
-//! The bearer token, where the operator has set one.
+//! Bearer token validation and constant-time comparison.
 
 use std::fmt;
 
@@ -30,8 +30,8 @@ impl BearerToken {
             && text.bytes().all(|byte| byte.is_ascii_graphic());
         if !sane {
             return Err(format!(
-                "a token is {TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} printable characters \
-                 without spaces"
+                "a bearer token must be {TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} printable ASCII \
+                 characters without spaces"
             ));
         }
         Ok(Self(Zeroizing::new(text.to_owned())))

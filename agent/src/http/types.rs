@@ -1,8 +1,8 @@
-//! The JSON of the admin interface, version 1.
+//! JSON request and response types of the admin interface, schema version 1.
 //!
-//! Fields are only ever added. A reader ignores what it doesn't know; a change that would break
-//! one gets a new `schema` number and a new path. 64-bit hashes are hexadecimal strings, since
-//! many JSON readers round large numbers.
+//! Fields are only ever added, and clients must ignore unknown ones. A breaking change gets a new
+//! `schema` number and a new path. 64-bit hashes are hexadecimal strings, because many JSON parsers
+//! round large numbers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -203,10 +203,10 @@ pub(crate) struct InvalidateRequest {
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum PriorityName {
-    /// In its turn
+    /// Send in queue order
     #[default]
     Normal,
-    /// Ahead of what waits to be sent
+    /// Send ahead of queued records
     High,
 }
 

@@ -1,7 +1,6 @@
-//! Values that the agent holds, with all other holders of their namespaces: `GET /v1/values` reads one,
-//! `POST /v1/values/set` and `/v1/values/delete` write, and `GET /v1/values/dump` sends all as lines of JSON.
+//! The agent's replicated namespaces: startup, periodic snapshots and the `/v1/values` routes.
 //!
-//! The agent takes values as bytes. Where they are no UTF-8 they come and go as hexadecimal digits, and so do keys.
+//! Keys and values are raw bytes. Those that are not valid UTF-8 use the `*_hex` fields.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -92,13 +91,15 @@ impl Namespaces {
                 match held.open().await {
                     Ok(held) => {
                         let (entries, holders) = (held.len(), held.state().holders);
-                        info!(namespace = name, entries, holders, "holds all values");
+                        info!(namespace = name, entries, holders, "replica synchronised");
                         let _ = all.all[&name].set(Ok(held));
                         all.news.notify_waiters();
                     }
                     Err(problem) => {
-                        error!(namespace = name, %problem, "can't hold values");
-                        let _ = all.all[&name].set(Err(format!("can't hold {name}: {problem}")));
+                        error!(namespace = name, %problem, "cannot open replicated namespace");
+                        let _ = all.all[&name].set(Err(format!(
+                            "cannot open replicated namespace {name}: {problem}"
+                        )));
                     }
                 }
             });
@@ -131,7 +132,7 @@ impl Namespaces {
                 Ok(Ok(_)) => drop(self.saved().insert(name.clone(), print)),
                 Ok(Err(problem)) => {
                     let dir = dir.display();
-                    error!(namespace = name, %problem, %dir, "can't save what is held");
+                    error!(namespace = name, %problem, %dir, "cannot save replica snapshot");
                 }
                 Err(_) => {}
             }
@@ -155,7 +156,8 @@ impl Namespaces {
         };
         if tokio::time::timeout(LAST_SAVE, save).await.is_err() {
             error!(
-                "what is held was not saved in time: the files are those of a minute ago at most"
+                "timed out saving replica snapshots at shutdown; changes since the last periodic \
+                 snapshot may not be on disk"
             );
         }
     }
@@ -163,7 +165,7 @@ impl Namespaces {
     /// Why it does not hold all; nothing if it does.
     fn missing(&self) -> Option<String> {
         let missing = |(name, held): (&String, &Outcome)| match held.get() {
-            None => Some(format!("has not got all values of {name} yet")),
+            None => Some(format!("the replica of {name} is not synchronised yet")),
             Some(Err(problem)) => Some(problem.clone()),
             Some(Ok(_)) => None,
         };
@@ -195,18 +197,23 @@ impl Namespaces {
         name: &str,
     ) -> Result<(&Replicated<Vec<u8>>, SemaphorePermit<'_>), ApiError> {
         let held = self.get(name)?;
-        let refused = |_| ApiError::unavailable("this agent leaves, and writes nothing any more");
+        let refused =
+            |_| ApiError::unavailable("the agent is shutting down; write to another replica");
         Ok((held, self.writes.try_acquire().map_err(refused)?))
     }
 
     fn get(&self, name: &str) -> Result<&Replicated<Vec<u8>>, ApiError> {
         let held = self.all.get(name).ok_or_else(|| {
-            let message = format!("this agent does not hold {name:?}: start it with --held {name}");
+            let message = format!(
+                "this agent does not replicate {name:?}: start it with --replicated {name}"
+            );
             ApiError::new(StatusCode::NOT_FOUND, message)
         })?;
-        let held = held
-            .get()
-            .ok_or_else(|| ApiError::unavailable("the agent has not got all values yet"))?;
+        let held = held.get().ok_or_else(|| {
+            ApiError::unavailable(
+                "the replica is not synchronised yet; retry when the agent is ready",
+            )
+        })?;
         held.as_ref().map_err(ApiError::unavailable)
     }
 }
@@ -230,9 +237,12 @@ fn refusal(error: &ReplicatedError) -> ApiError {
 fn bytes(what: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8>, ApiError> {
     match (text, hex) {
         (Some(text), None) => Ok(text.into_bytes()),
-        (None, Some(hex)) => from_hex(&hex)
-            .ok_or_else(|| ApiError::bad_request(format!("{what}_hex holds something else"))),
-        _ => Err(ApiError::bad_request(format!("give either {what} or {what}_hex"))),
+        (None, Some(hex)) => from_hex(&hex).ok_or_else(|| {
+            ApiError::bad_request(format!("{what}_hex must contain pairs of hexadecimal digits"))
+        }),
+        _ => {
+            Err(ApiError::bad_request(format!("exactly one of {what} and {what}_hex is required")))
+        }
     }
 }
 
@@ -276,7 +286,7 @@ pub(super) async fn set(
     let (key, value) = (bytes("key", key, key_hex)?, bytes("value", value, value_hex)?);
     let mut write = held.set(key, &value);
     match ttl_ms {
-        Some(0) => return Err(ApiError::bad_request("ttl_ms is at least 1")),
+        Some(0) => return Err(ApiError::bad_request("ttl_ms must be at least 1")),
         Some(millis) => write = write.ttl(Duration::from_millis(millis)),
         None => {}
     }
@@ -299,10 +309,12 @@ pub(super) async fn delete(
     let (held, _writes) = admin.held.for_write(&namespace)?;
     let count = keys.len() + keys_hex.len();
     if usize::from(all) + usize::from(count > 0) + usize::from(tag.is_some()) != 1 {
-        return Err(ApiError::bad_request("name keys, or a tag, or say \"all\": true"));
+        return Err(ApiError::bad_request(
+            "exactly one of keys, tag and \"all\": true is required",
+        ));
     }
     if count > INVALIDATE_KEYS_MAX {
-        let message = format!("{count} keys; at most {INVALIDATE_KEYS_MAX} in a request");
+        let message = format!("too many keys: {count}, at most {INVALIDATE_KEYS_MAX} per request");
         return Err(ApiError::bad_request(message));
     }
     let keys = keys.into_iter().map(|key| bytes("key", Some(key), None));
@@ -327,7 +339,7 @@ pub(super) async fn delete(
 }
 
 fn written(done: Result<Result<(), ReplicatedError>, Elapsed>) -> Result<(), ApiError> {
-    let late = "it was not done in time, and may happen yet: the publish queue is full";
+    let late = "timed out because the publish queue is full; the write may still take effect";
     let done = done.map_err(|_| ApiError::unavailable(late))?;
     done.map_err(|error| refusal(&error))
 }

@@ -1,12 +1,11 @@
-//! `GET /v1/watch`: records as they are applied, each origin's in order.
+//! `GET /v1/watch`: streams applied records, in sequence order for each origin.
 //!
-//! In: a filter, and a cursor from where to go on, as `after` or `Last-Event-ID`. Out: one JSON object for
-//! each event: a line; a server-sent event, for who accepts `text/event-stream`; or a message of a
-//! WebSocket. The last event of what is sent at once has a cursor, with which its reader goes on at any agent
-//! of the mesh.
+//! Each event is a JSON object, sent as an NDJSON line, a server-sent event or a WebSocket message.
+//! The last event of each chunk has a cursor. A client resumes at any agent of the mesh by passing
+//! that cursor as `after` or `Last-Event-ID`.
 //!
-//! Nothing piles up for a reader that is slow: the mesh's log is its buffer. What that has no more is told by
-//! `lagged`.
+//! There is no per-client buffer: a slow client is served from the record log. Records that the log
+//! has already evicted are reported by a `lagged` event.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -71,9 +70,9 @@ pub(super) async fn watch(
         socket => socket.ok(),
     };
     let filter = filter(query, &headers)?;
-    let permit = Arc::clone(&admin.watches)
-        .try_acquire_owned()
-        .map_err(|_| ApiError::unavailable("too many watch streams are open"))?;
+    let permit = Arc::clone(&admin.watches).try_acquire_owned().map_err(|_| {
+        ApiError::unavailable("too many watch streams are open; close one or use another agent")
+    })?;
     let is_server_sent = socket.is_none() && has(ACCEPT, SERVER_SENT);
     let events = Events {
         watch: admin.mesh.watch(filter).await,
@@ -104,14 +103,15 @@ fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiErro
     filter = match (query.key, query.key_hex, query.prefix, query.pattern) {
         (None, None, None, None) => filter,
         (Some(key), None, None, None) => filter.key(key),
-        (None, Some(digits), None, None) => {
-            filter.key(from_hex(&digits).ok_or_else(|| refuse(&"key_hex is not hexadecimal"))?)
-        }
+        (None, Some(digits), None, None) => filter.key(
+            from_hex(&digits)
+                .ok_or_else(|| refuse(&"key_hex must contain pairs of hexadecimal digits"))?,
+        ),
         (None, None, Some(prefix), None) => filter.prefix(prefix),
         (None, None, None, Some(pattern)) => {
             filter.pattern(pattern).map_err(|error| refuse(&error))?
         }
-        _ => return Err(refuse(&"key, key_hex, prefix and pattern exclude each other")),
+        _ => return Err(refuse(&"key, key_hex, prefix and pattern are mutually exclusive")),
     };
     if let Some(topic) = &query.topic {
         filter = filter.topic(topic).map_err(|error| refuse(&error))?;

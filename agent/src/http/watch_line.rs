@@ -1,4 +1,4 @@
-//! The JSON of `GET /v1/watch`: one object for each event. Its fields follow the rules of `types`.
+//! JSON event types of `GET /v1/watch`. The compatibility rules of `types` apply.
 
 use serde::{Deserialize, Serialize};
 use weft::{Applied, FlushCause, Flushed, FlushedNamespace, WatchEvent};

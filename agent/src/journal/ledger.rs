@@ -1,17 +1,7 @@
-//! The judge: takes in journals, tells what was lost.
+//! Delivery checker: compares the journals of all processes and reports lost records.
 //!
-//! A *life* is one process of one peer. Journal entries go in as they are read, in any order;
-//! [`Ledger::verdict`] compares exact sets at any moment, and [`Ledger::latencies`] hands out the
-//! time from each publish call to each application. It reads no files and knows no clock.
-//!
-//! **What is owed.** A live life must have applied, of every other life's stream,
-//! * all that was published, if the publisher is alive;
-//! * all that any live life applied, if the publisher was killed. What only the dead knew is
-//!   *untold*: nobody can be asked for it.
-//!
-//! A life that joins a running mesh begins at the heads it learns: its cache was empty, so nothing
-//! in it can be stale. It is owed what was published after it had joined ([`Ledger::joined`]).
-//! What was published earlier, and it did not apply, is counted as *before it joined*.
+//! In type names, a *life* is one process of one peer. The checker reads no files and no clock.
+//! [`Ledger`] documents the delivery rules.
 
 use std::collections::BTreeMap;
 
@@ -23,16 +13,16 @@ const SEQ_MAX: u64 = 1 << 32;
 /// Missing records named in a verdict: enough to look for, few enough to print.
 const EXAMPLES_MAX: usize = 10;
 
-/// Stands for one process in a [`Ledger`].
+/// Identifies one process in a [`Ledger`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LifeId(usize);
 
-/// From when on a life is owed what others publish.
+/// Specifies which records a process is required to apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owed {
-    /// It was a member before anything was published.
+    /// All records: the process was a member before anything was published.
     Everything,
-    /// It joins a mesh that publishes; [`Ledger::joined`] will say when.
+    /// Only records published from the time passed to [`Ledger::joined`] onwards.
     FromJoin,
 }
 
@@ -120,73 +110,85 @@ struct LifeBook {
     lagged: u64,
 }
 
-/// What one life did and what it lacks.
+/// Delivery results for one process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LifeVerdict {
     /// The peer's name.
     pub name: String,
-    /// Whether it was still running.
+    /// Whether the process was still running.
     pub alive: bool,
-    /// Publish calls that returned.
+    /// Number of completed publish calls.
     pub published: u64,
-    /// Distinct records of others it applied.
+    /// Number of distinct records of other processes that it applied.
     pub applied: u64,
-    /// Records it is owed and has not applied: at the end, what was lost. While publishers run,
-    /// some of these are only not in the journal yet. 0 for a life that was killed.
+    /// Number of required records that it has not applied. Always 0 for a killed process.
+    ///
+    /// At the end of a run these records are lost. During a run, some may only be unjournalled.
     pub missing: u64,
-    /// Those of `missing` that were published before the journal was last complete: how far it
-    /// really was behind then.
+    /// Number of `missing` records published before its journal was last flushed: its actual lag.
     pub behind: u64,
-    /// Records it did not apply and is not owed, because they were published before it had joined.
+    /// Number of records that it did not apply because they were published before it joined.
     pub before_join: u64,
-    /// Applications of a record it had applied before.
+    /// Number of times it applied a record again.
     pub duplicates: u64,
-    /// Applications that contradict the publisher's journal: another key under that number, a
-    /// number nobody published, or an application before the publish call.
+    /// Number of applied records that contradict the publisher's journal: a different key, an
+    /// unpublished sequence number, or a time before the publish call.
     pub wrong: u64,
-    /// Times it dropped cached entries because records it missed were gone.
+    /// Number of cache flushes caused by unrecoverable records.
     pub flushes: u64,
-    /// Records its watcher missed. If not 0, its journal, and so this comparison, is incomplete.
+    /// Number of records that its watcher missed. If nonzero, these results are incomplete.
     pub lagged: u64,
 }
 
-/// What the journals say together.
+/// Delivery results for all processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Each life, in the order in which they were added.
+    /// Results for each process, in the order the processes were added.
     pub lives: Vec<LifeVerdict>,
-    /// Records issued: publish calls that returned, and records of the killed that a survivor
-    /// applied although the kill fell between the return and the journal.
+    /// Number of records published. Includes records that a survivor applied although their
+    /// publisher was killed before journalling them.
     pub published: u64,
-    /// The sum of what live lives miss. Must be 0.
+    /// Sum of [`LifeVerdict::missing`] over all processes. Must be 0 at the end of a run.
     pub lost: u64,
-    /// Records whose publisher was killed before any survivor had them.
+    /// Number of records whose publisher was killed before any survivor received them.
+    #[doc(alias = "unsent")]
     pub untold: u64,
-    /// A few of the lost: who lacks it, whose it is, its number.
+    /// Up to 10 lost records, as (name of the peer that lacks it, origin, sequence number).
     pub examples: Vec<(String, Origin, u64)>,
 }
 
 impl Verdict {
-    /// Applications that contradict a publisher's journal, at all lives.
+    /// Returns the sum of [`LifeVerdict::wrong`] over all processes.
     #[must_use]
     pub fn wrong(&self) -> u64 {
         self.lives.iter().map(|life| life.wrong).sum()
     }
 
-    /// Repeated applications, at all lives.
+    /// Returns the sum of [`LifeVerdict::duplicates`] over all processes.
     #[must_use]
     pub fn duplicates(&self) -> u64 {
         self.lives.iter().map(|life| life.duplicates).sum()
     }
 
-    /// Records that watchers missed, at all lives.
+    /// Returns the sum of [`LifeVerdict::lagged`] over all processes.
     #[must_use]
     pub fn lagged(&self) -> u64 {
         self.lives.iter().map(|life| life.lagged).sum()
     }
 }
 
-/// Collects journal entries of many lives and compares them.
+/// Collects the journal entries of many processes and checks that every record was delivered.
+///
+/// Journals can be interleaved in any order, and [`verdict`](Self::verdict) can be called at any
+/// time. A running process is required to apply:
+///
+/// * every record of a running publisher;
+/// * every record of a killed publisher that any running process applied. The remaining records
+///   died with the publisher and count as [`Verdict::untold`].
+///
+/// A process that joins a running mesh starts with an empty cache, so it needs only the records
+/// published after it [joined](Self::joined). Earlier records that it did not apply count as
+/// [`LifeVerdict::before_join`].
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     lives: Vec<LifeBook>,
@@ -194,7 +196,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Enters a process of the peer `name`.
+    /// Registers a process of the peer `name` and returns its ID.
     pub fn add(&mut self, name: &str, owed: Owed) -> LifeId {
         self.lives.push(LifeBook {
             name: name.to_owned(),
@@ -217,17 +219,17 @@ impl Ledger {
         LifeId(self.lives.len() - 1)
     }
 
-    /// Says when a joiner had joined: what is published from then on is owed to it.
+    /// Sets the time at which a process joined. It must apply all records published from then on.
     pub fn joined(&mut self, life: LifeId, at: u64) {
         self.lives[life.0].owed_from.get_or_insert(at);
     }
 
-    /// Says that a life was killed: nothing is owed to it, and what only it knew is untold.
+    /// Marks a process as killed, so it is no longer required to apply any record.
     pub fn killed(&mut self, life: LifeId) {
         self.lives[life.0].alive = false;
     }
 
-    /// Takes in a publish call of `life`, whose stream is `origin`. Calls come in their order.
+    /// Adds a publish call of `life`, whose stream is `origin`. Calls must be added in order.
     pub fn published(&mut self, life: LifeId, origin: Origin, published: Published) {
         let book = &mut self.lives[life.0];
         if book.origin.is_none() {
@@ -237,7 +239,7 @@ impl Ledger {
         book.published.push(published);
     }
 
-    /// Takes in what the watcher of `life` saw.
+    /// Adds an event that the watcher of `life` received.
     pub fn observed(&mut self, life: LifeId, observed: Observed) {
         let book = &mut self.lives[life.0];
         match observed {
@@ -259,14 +261,15 @@ impl Ledger {
         }
     }
 
-    /// Publish calls of `life` taken in so far.
+    /// Returns the number of publish calls added so far for `life`.
     #[must_use]
     pub fn published_by(&self, life: LifeId) -> u64 {
         self.lives[life.0].published.len() as u64
     }
 
-    /// Nanoseconds from publish call to application for what `life` applied of others since the
-    /// last time this was asked. Leaves out what was published before it had joined.
+    /// Returns the publish-to-apply latencies of `life` since the previous call, in nanoseconds.
+    ///
+    /// Excludes its own records and those published before it joined.
     pub fn latencies(&mut self, life: LifeId) -> Vec<u64> {
         self.settle(life);
         std::mem::take(&mut self.lives[life.0].latencies)
@@ -295,7 +298,7 @@ impl Ledger {
         true
     }
 
-    /// What the journals say as far as they were taken in.
+    /// Compares all entries added so far and returns the results.
     #[must_use]
     pub fn verdict(&mut self) -> Verdict {
         for index in 0..self.lives.len() {

@@ -1,4 +1,4 @@
-//! The judge is judged: journals as kills leave them, and planted faults that it must find.
+//! Tests of the delivery checker, using truncated journals and injected faults.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What is told of a mesh whose loop has failed.
+//! Tests of health checks, status and metrics after the mesh event loop has failed.
 
 use serde_json::json;
 

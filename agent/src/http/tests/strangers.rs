@@ -1,4 +1,4 @@
-//! What those may do who have shown no secret, and that they can't shut others out.
+//! Tests that unauthenticated clients have limited access and cannot lock out other clients.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -68,7 +68,7 @@ fn with_a_token_only_health_is_told_without_it() {
     }
     let wrong = "Authorization: Bearer a-token-of-20-characterS\r\n";
     let (code, answer) = server.over_tcp("GET /v1/status", wrong, "");
-    assert!(code == 401 && answer.contains("another token"), "{answer}");
+    assert!(code == 401 && answer.contains("does not match"), "{answer}");
     let right = format!("Authorization: Bearer {token}\r\n");
     assert_eq!(server.over_tcp("GET /v1/status", &right, "").0, 200);
     let (path, body) = CHANGES[0];

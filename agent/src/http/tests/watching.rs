@@ -1,4 +1,4 @@
-//! Watching: what lines, server-sent events and WebSockets say, and coming back with a cursor.
+//! Tests of watch streams over NDJSON, server-sent events and WebSocket, and of resuming by cursor.
 
 use std::io::Read as _;
 

@@ -1,4 +1,4 @@
-//! The JSON about other regions.
+//! JSON types of the region and operation routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! `GET /v1/status`: all that one peer says of itself.
+//! JSON types of `GET /v1/status`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
