@@ -1,12 +1,12 @@
-# Two regions of two machines each, and each a mesh of its own. Inside a region peers hear each other by multicast; the first
-# machine of each is a gateway, which carries the cache `default` to the other region.
+# Two regions of two machines each. Each region is a separate mesh that uses multicast. Its first
+# machine is a gateway, which forwards the namespace `default` to the other region.
 #
 #   eu-1 192.168.61.11 ---+                         +--- us-1 192.168.62.11
 #                         | eu        link       us |
 #   eu-2 192.168.61.12 ---+   eu-1 == .60.0/24 == us-1   +--- us-2 192.168.62.12
 #
-# `vagrant up`, then `vagrant ssh eu-2 -c 'weft regions'`. Built from this tree; to build it again after a change:
-# `vagrant rsync && vagrant provision`. Works with the virtualbox and the libvirt provider.
+# Run `vagrant up`, then `vagrant ssh eu-2 -c 'weft regions'`. Weft is built from this checkout;
+# after a change, run `vagrant rsync && vagrant provision`. Supports VirtualBox and libvirt.
 
 require "fileutils"
 require "securerandom"
@@ -22,7 +22,7 @@ REGIONS = {
 }
 MACHINES_PER_REGION = 2
 
-# The first machine of each region routes: it has a leg in the link network.
+# The first machine of each region is also its router, with an interface on the link network.
 ROUTES = <<~SHELL
   set -eu
   if [ "$ROUTER" = yes ]; then
@@ -49,7 +49,7 @@ ROUTES = <<~SHELL
   systemctl restart weft-route
 SHELL
 
-# Debian's compiler is older than the one this needs, so rustup installs it.
+# Debian's Rust compiler is too old for Weft, so install one with rustup.
 BUILD = <<~SHELL
   set -eu
   export DEBIAN_FRONTEND=noninteractive
@@ -67,7 +67,7 @@ BUILD = <<~SHELL
   install -m 755 "$CARGO_TARGET_DIR/release/weft" /usr/local/bin/weft
 SHELL
 
-# One key for all four, made at the first start and kept beside Vagrant's own state.
+# All four machines share one key, generated on first use and stored in .vagrant/.
 KEY_FILE = File.join(__dir__, ".vagrant", "weft.key")
 unless File.exist?(KEY_FILE)
   FileUtils.mkdir_p(File.dirname(KEY_FILE))
@@ -97,7 +97,7 @@ Vagrant.configure("2") do |config|
 
       config.vm.define name do |node|
         node.vm.hostname = name
-        # One switch per region, which carries multicast; no switch in common.
+        # Each region has its own switch, so multicast stays within the region.
         node.vm.network "private_network", ip: address,
           virtualbox__intnet: "weft-#{region}",
           libvirt__network_name: "weft-#{region}", libvirt__dhcp_enabled: false, libvirt__forward_mode: "none"

@@ -1,8 +1,9 @@
 #!/bin/sh
-# Runs the shipped unit on a machine of the Vagrantfile: writes what the unit reads, and starts it.
+# Provisions a Vagrant machine: installs weft.service, writes its configuration and key, and starts it.
 #
-# In: NAME, REGION, BIND, GROUP, SEEDS (a TOML array) and KEY; for a gateway also where it listens (GATEWAY), and another region
-# with the address of its gateway (LINK). With DESTDIR all of it is written below that folder.
+# Required variables: NAME, REGION, BIND, GROUP (multicast), SEEDS (a TOML array) and KEY.
+# A gateway also needs GATEWAY (its listen address) and LINK (REGION=HOST:PORT of a remote gateway).
+# If DESTDIR is set, all files are written under that directory.
 set -eu
 tree=$(cd "$(dirname "$0")/.." && pwd)
 etc=${DESTDIR:-}/etc

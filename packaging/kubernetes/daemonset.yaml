@@ -1,17 +1,17 @@
-# One Weft peer a node.
+# Runs one Weft agent on each node.
 #
-# The mesh's key and the token of the admin interface are a Secret, made once:
+# Create a Secret with the cluster key and the admin interface's bearer token:
 #   (umask 077; weft keys new > key; openssl rand -hex 32 > token)
 #   kubectl -n weft create secret generic weft --from-file=key --from-file=token
-# Whoever scrapes /metrics shows the token as `Authorization: Bearer ...`; the kubelet's probes need none.
-# The NetworkPolicy below keeps others from trying; it needs a network plugin that enforces policies.
+# Scraping /metrics requires `Authorization: Bearer TOKEN`; the kubelet's probes do not.
+# The NetworkPolicy below blocks other clients if the network plugin enforces policies.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: weft
 ---
-# Headless: the name resolves to the pods themselves. Peers are published before they are ready,
-# since they become ready by finding each other through this very name.
+# A headless Service resolves to the pod addresses. It must include pods that are not ready,
+# because peers use this name to find each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -51,43 +51,43 @@ spec:
         app.kubernetes.io/name: weft
     spec:
       automountServiceAccountToken: false
-      # Kubernetes would add variables for every service, some of them beginning with WEFT_.
+      # Service links could inject variables that start with WEFT_ and override settings.
       enableServiceLinks: false
-      # SIGTERM makes the agent leave within 2 s; no preStop hook is needed.
+      # The agent leaves the mesh within 3 s of SIGTERM; no preStop hook is needed.
       terminationGracePeriodSeconds: 10
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
-        # Key and token are readable by this group.
+        # Lets this group read the key and the token.
         fsGroup: 65532
         runAsGroup: 65532
         seccompProfile:
           type: RuntimeDefault
       containers:
         - name: weft
-          # No image is published yet: build one with `weft` on its PATH, and name it here.
-          image: ghcr.io/weft-mesh/weft:0.1.0
+          # Placeholder: build an image with `weft` on its PATH and name it here.
+          image: registry.example/weft:0.1.0
           args: ["agent"]
           env:
             - name: POD_IP
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The node's name outlives the pod: a replaced pod is known to be the same peer's next life.
+            # The node name outlives the pod, so peers treat a replacement pod as a restart.
             - name: WEFT_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
             - name: WEFT_CLUSTER
               value: "weft"
-            # Brackets would be needed around an IPv6 address: "[$(POD_IP)]:7946".
+            # An IPv6 address needs brackets: "[$(POD_IP)]:7946".
             - name: WEFT_BIND
               value: "$(POD_IP):7946"
             - name: WEFT_SEED
               value: "weft-peers.weft.svc.cluster.local:7946"
             - name: WEFT_KEY_FILE
               value: "/etc/weft/key"
-            # Beyond loopback for the kubelet's probes and for scraping.
+            # Listens on the pod address so that the kubelet and Prometheus can connect.
             - name: WEFT_HTTP
               value: "$(POD_IP):7980"
             - name: WEFT_HTTP_TOKEN_FILE
@@ -163,7 +163,7 @@ spec:
       ports:
         - port: mesh
           protocol: UDP
-    # The kubelet's probes come from the node, which policies let through. Name your Prometheus here.
+    # Policies always admit the kubelet's probes. Change this selector to match your Prometheus.
     - from:
         - namespaceSelector:
             matchLabels:

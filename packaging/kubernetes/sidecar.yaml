@@ -1,8 +1,8 @@
-# A Weft peer beside each pod of an application, in one network namespace: the application talks
-# to http://127.0.0.1:7980, and nothing but the mesh port leaves the pod.
+# Runs a Weft agent as a sidecar in each pod of an application. The application calls
+# http://127.0.0.1:7980 with `Authorization: Bearer TOKEN`; only the mesh port is exposed.
 #
-# Replace `shop` and its image by your own. The mesh's key and the token that the application shows, as
-# `Authorization: Bearer ...`, are a Secret, made once:
+# Replace `shop` and its image with your own. Create a Secret with the cluster key and the
+# bearer token:
 #   (umask 077; weft keys new > key; openssl rand -hex 32 > token)
 #   kubectl create secret generic shop-weft --from-file=key --from-file=token
 apiVersion: v1
@@ -12,7 +12,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shop
 spec:
-  # Headless, and published before ready: peers become ready by finding each other here.
+  # Headless, and includes pods that are not ready: peers must find each other to become ready.
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
@@ -39,19 +39,19 @@ spec:
       labels:
         app.kubernetes.io/name: shop
     spec:
-      # Kubernetes would add variables for every service, some of them beginning with WEFT_.
+      # Service links could inject variables that start with WEFT_ and override settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
       securityContext:
-        # Key and token are readable by this group.
+        # Lets this group read the key and the token.
         fsGroup: 65532
       initContainers:
-        # An init container that always restarts is a sidecar: it starts before the application
-        # and ends after it, so the application's last invalidations still go out.
-        # Kubernetes 1.29 or newer.
+        # An init container with restartPolicy: Always is a sidecar. It starts before the
+        # application and stops after it, so the last invalidations are still sent.
+        # Requires Kubernetes 1.29 or later.
         - name: weft
-          # No image is published yet: build one with `weft` on its PATH, and name it here.
-          image: ghcr.io/weft-mesh/weft:0.1.0
+          # Placeholder: build an image with `weft` on its PATH and name it here.
+          image: registry.example/weft:0.1.0
           restartPolicy: Always
           args: ["agent"]
           env:
@@ -67,10 +67,10 @@ spec:
               value: "$(POD_NAME)"
             - name: WEFT_CLUSTER
               value: "shop"
-            # Brackets would be needed around an IPv6 address: "[$(POD_IP)]:7946".
+            # An IPv6 address needs brackets: "[$(POD_IP)]:7946".
             - name: WEFT_BIND
               value: "$(POD_IP):7946"
-            # A short name: it is looked up in the pod's own namespace.
+            # A short name resolves in the pod's own namespace.
             - name: WEFT_SEED
               value: "shop-weft-peers:7946"
             - name: WEFT_KEY_FILE
@@ -83,8 +83,7 @@ spec:
             - name: mesh
               containerPort: 7946
               protocol: UDP
-          # The admin interface listens on the pod's loopback, which the kubelet can't reach: the
-          # probes ask from inside.
+          # The kubelet cannot reach the pod's loopback, so the probes run inside the container.
           startupProbe:
             exec:
               command: ["weft", "status", "--timeout", "1s"]
@@ -133,7 +132,7 @@ spec:
           secret:
             secretName: shop-weft
             defaultMode: 0440
-        # Not the mesh's key, which is none of the application's business.
+        # The application gets only the token, not the cluster key.
         - name: token
           secret:
             secretName: shop-weft
