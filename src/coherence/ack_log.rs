@@ -1,7 +1,6 @@
-//! What became of acknowledgements: counted, and told one by one to whoever wants to know.
+//! Counters and events for the outcomes of acknowledgement waits.
 //!
-//! In: from callers, that they wait or were refused; from the loop, how their waiting ended, and who
-//! has confirmed later. Out: counts, and a bounded ring of events that never holds up the loop.
+//! Events go through a bounded broadcast channel, so a slow subscriber never blocks the event loop.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,31 +39,31 @@ impl AckResult {
     ];
 }
 
-/// An acknowledgement that was missing in time, or came later.
+/// A report of a missing or late acknowledgement, from [`AckEvents`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AckEvent {
-    /// A caller was told that these peers have not applied its record in time.
+    /// A wait timed out before these peers acknowledged the record.
     Unconfirmed {
-        /// The publisher's process lifetime.
+        /// The publisher's generation, which identifies one run of its process.
         boot: u64,
-        /// The record's number.
+        /// The record's sequence number.
         seq: u64,
-        /// The peers' names.
+        /// The names of the peers that had not acknowledged it.
         missing: Vec<String>,
     },
-    /// One of them has confirmed it now.
+    /// A peer acknowledged the record after the wait had timed out.
     Late {
-        /// The publisher's process lifetime.
+        /// The publisher's generation, which identifies one run of its process.
         boot: u64,
-        /// The record's number.
+        /// The record's sequence number.
         seq: u64,
-        /// The peer's name.
+        /// The name of the acknowledging peer.
         peer: String,
-        /// How long after somebody began to wait for it.
+        /// The time from the start of the wait to the acknowledgement.
         after: Duration,
     },
-    /// This reader was too slow and missed this many events.
+    /// The subscriber fell behind and missed this many events.
     Lagged(u64),
 }
 
@@ -112,14 +111,19 @@ impl fmt::Debug for AckLog {
     }
 }
 
-/// Acknowledgements that were missing, or late: from [`Mesh::ack_events`](crate::Mesh::ack_events).
+/// A subscription to missing and late acknowledgements.
+///
+/// Returned by [`Mesh::ack_events`](crate::Mesh::ack_events). It buffers 1,024 events; a subscriber
+/// that falls further behind receives [`AckEvent::Lagged`].
 #[derive(Debug)]
 pub struct AckEvents {
     events: broadcast::Receiver<AckEvent>,
 }
 
 impl AckEvents {
-    /// The next one. `None` when all handles of the mesh are gone. Safe to cancel.
+    /// Waits for the next event. Returns `None` once all handles to the mesh have been dropped.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<AckEvent> {
         match woken(self.events.recv()).await {
             Ok(event) => Some(event),

@@ -1,8 +1,8 @@
-//! The loop's side of acknowledgements: notes who has confirmed which of the own records, and tells who
-//! waits for it.
+//! Event-loop side of acknowledgements: tracks which peers have applied this peer's records, and
+//! completes the waits for them.
 //!
-//! Confirmations say up to which number a peer has applied the own stream. Whoever waits does so under the
-//! number of its record, so that a confirmation only touches those that it concerns.
+//! Acknowledgements are cumulative. Waiters are indexed by sequence number, so an acknowledgement
+//! visits only the waiters that it covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

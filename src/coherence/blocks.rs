@@ -1,7 +1,8 @@
-//! Files of checked blocks, which are there whole or not at all.
+//! Snapshot file format: checksummed blocks, replaced atomically.
 //!
-//! A file begins with what it is; then come blocks: length `u32`, hash `u64` by the function of the cluster's keys, and as many
-//! bytes. It is written beside the old one and then takes its place.
+//! A file starts with a magic string. Each block is a `u32` length, a `u64` checksum computed with
+//! the cluster's key hash function, and the payload. A new file is written under a temporary name
+//! and then renamed over the old one.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
@@ -91,14 +92,14 @@ impl<'a, F: io::Read> Blocks<'a, F> {
         let mut begins = vec![0; magic.len()];
         blocks.fill(&mut begins)?;
         if begins != magic {
-            return Err(odd("it is no snapshot, or one of another version"));
+            return Err(odd("file is not a snapshot, or has an unsupported format version"));
         }
         Ok(blocks)
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> io::Result<()> {
         self.file.read_exact(bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "it ends too early"),
+            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "snapshot is truncated"),
             _ => error,
         })
     }
@@ -111,12 +112,12 @@ impl<'a, F: io::Read> Blocks<'a, F> {
         // Widening on all machines that Weft runs on.
         let len = u32::from_le_bytes(len) as usize;
         if !(1..=BLOCK_BYTES_MAX).contains(&len) {
-            return Err(odd("it has other bytes than were written"));
+            return Err(odd("snapshot is corrupt"));
         }
         let mut block = vec![0; len];
         self.fill(&mut block)?;
         if self.hasher.hash(&block).0 != u64::from_le_bytes(hash) {
-            return Err(odd("it has other bytes than were written, or is of another cluster"));
+            return Err(odd("snapshot is corrupt, or belongs to another cluster"));
         }
         Ok(block)
     }

@@ -1,4 +1,4 @@
-//! Settings of one namespace's cache.
+//! Cache configuration and its validation.
 
 use std::any::type_name;
 use std::fmt;
@@ -16,7 +16,12 @@ use super::push::{Pushes, Versioned};
 use super::registry::{Registry, Space};
 use weft_cache::{CAPACITY_MAX, Horizon, Removal, Settings, is_foreign};
 
-/// Sets up a namespace's cache; from [`Mesh::cache_builder`](crate::Mesh::cache_builder).
+/// Configures and creates a [`Cache`].
+///
+/// Returned by [`Mesh::cache_builder`](crate::Mesh::cache_builder). By default a cache holds up to
+/// 1,000,000 entries, which never expire.
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -25,7 +30,7 @@ use weft_cache::{CAPACITY_MAX, Horizon, Removal, Settings, is_foreign};
 /// assert!(pages.is_empty());
 /// # Ok(()) }
 /// ```
-#[must_use = "nothing is made before build()"]
+#[must_use = "call `build` to create the cache"]
 pub struct CacheBuilder<V> {
     namespace: String,
     settings: Settings<V>,
@@ -56,17 +61,23 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         }
     }
 
-    /// The most entries held, 1 to 2^31; 1,000,000 unless set. Entries that were not used lately
-    /// make room for new ones, a few in a hundred already before it is quite full. The table takes
-    /// 26 bytes of address space for each, and memory as it is used.
+    /// Sets the maximum number of entries, from 1 to 2^31. Defaults to 1,000,000.
+    ///
+    /// Entries that have not been used recently are evicted to make room, and a few percent may be
+    /// evicted before the cache is completely full. The hash table reserves 26 bytes of address
+    /// space per entry, but consumes memory only as it fills.
+    #[doc(alias = "max_capacity")]
     pub fn capacity(mut self, entries: usize) -> Self {
         self.settings.capacity = entries;
         self
     }
 
-    /// Bounds the cache by weight too: `weigher` says what an entry weighs, in bytes or whatever
-    /// else, and all together weigh at most `max`, or one entry more for each thread that is
-    /// writing. It must say the same each time.
+    /// Limits the total weight of all entries to `max`. Unlimited by default.
+    ///
+    /// `weigher` computes an entry's weight from its key and value, in bytes or any other unit. It
+    /// must always return the same weight for the same entry. The total can exceed `max` by one
+    /// entry per concurrently writing thread. The [`capacity`](Self::capacity) still applies.
+    #[doc(alias = "weigher")]
     pub fn max_weight(
         mut self,
         max: u64,
@@ -76,9 +87,13 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// Has `listener` told of every entry that goes, and why, within some seconds. It runs on the thread that drops
-    /// values, `weft-drops`, so it may use caches, and may block, as a value's `Drop` may: see [`Cache`]. What is
-    /// in the cache when its last handle is dropped goes without a word, and a value that was never stored too.
+    /// Sets a listener that is called with the key, value and cause of each removed entry.
+    ///
+    /// The listener runs within a few seconds of the removal, on the `weft-drops` thread (see
+    /// [`Cache`]), so it may block and use caches. It is not called for values that were never
+    /// stored, or for entries that remain when the cache's last handle is dropped.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -92,6 +107,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// let pages = pages.build()?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias("eviction_listener", "removal_listener"))]
     pub fn on_removal(
         mut self,
         listener: impl Fn(&Removal<'_, V>) + Send + Sync + 'static,
@@ -100,31 +116,44 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// How long a value is kept at most; for ever unless set. It may go up to 27 ms early, and is
-    /// never returned later, whatever the process was held up by. The clock is the system's: while a time
-    /// service slews it, it may be a tenth slow, and on a virtual machine that is starved it may stand still.
+    /// Sets how long an entry stays valid after it is stored. By default, entries never expire.
+    ///
+    /// An entry may expire up to 27 ms early. It is never returned late, even if the process was
+    /// paused. Time is measured by the system clock, which can run up to 10% slow while a time
+    /// service slews it, and can stall on a starved virtual machine.
+    #[doc(alias = "ttl")]
     pub fn time_to_live(mut self, ttl: Duration) -> Self {
         self.settings.ttl = Some(ttl);
         self
     }
 
-    /// How long a value is kept that nobody asks for; for ever unless set. Its time to live goes on
-    /// whether it is asked for or not.
+    /// Sets how long an entry stays valid without being read. Unlimited by default.
+    ///
+    /// Reads reset the idle timer, but not the [time to live](Self::time_to_live).
+    #[doc(alias = "tti")]
     pub fn time_to_idle(mut self, idle: Duration) -> Self {
         self.settings.idle = Some(idle);
         self
     }
 
-    /// Has the time to live of a value multiplied by `factor`, above 1, each time that it is found, until it is `max`: what
-    /// is in use lives long, and the rest no longer than at first.
+    /// Multiplies an entry's time to live by `factor` on every hit, up to `max`. Off by default.
+    ///
+    /// Frequently read entries stay cached longer, while the others keep their initial time to
+    /// live. `factor` must be finite and greater than 1.
+    #[doc(alias = "adaptive_ttl")]
     pub const fn time_to_live_grows(mut self, factor: f32, max: Duration) -> Self {
         self.settings.growth = Some((factor, max));
         self
     }
 
-    /// Says how values are kept whose keys `keys` matches: a pattern, as [`Cache::invalidate_pattern`] takes it, or one
-    /// key. Of several that match, a key itself comes first, and then the pattern with the most bytes that stand for
-    /// themselves. 255 at most; [`Cache::set_policies`] changes them later.
+    /// Overrides the cache's settings for the keys that match `keys`.
+    ///
+    /// `keys` is an exact key or a glob pattern, with the syntax of [`Cache::invalidate_pattern`].
+    /// If several policies match, an exact key wins, followed by the pattern with the most literal
+    /// bytes. A cache can have up to 255 policies. [`Cache::set_policies`] replaces them at run
+    /// time.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use std::time::Duration;
@@ -141,20 +170,28 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// The part of a time to live, 0 to 1, that is taken off at random, so that values that were
-    /// stored together don't expire together; 0 unless set.
+    /// Shortens each time to live by a random fraction of at most `part`. Defaults to 0.
+    ///
+    /// Jitter keeps entries that were stored together from expiring together. `part` must be
+    /// between 0 and 1.
     pub fn jitter(mut self, part: f32) -> Self {
         self.settings.jitter = part;
         self
     }
 
-    /// How stale a value may be that is returned. A value is a miss unless it was loaded, or
-    /// everything the mesh issued is known to be applied here, less than this ago. In a partition
-    /// that holds only with [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict); by default it holds among the
-    /// peers that can be reached. Costs one look at the system's clock on each hit, about 30 ns. No bound unless set.
+    /// Limits how stale a returned value can be. Unlimited by default.
     ///
-    /// True time counts: since a host's clock may be slewed by up to a tenth, a ninth of the bound is
-    /// kept as a margin.
+    /// A lookup is a hit only if the value was loaded within the last `max`, or if this peer has
+    /// provably applied every invalidation issued more than `max` ago. By default the bound covers
+    /// only reachable peers. It holds during a network partition only with
+    /// [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict).
+    ///
+    /// The bound is in real time. Because a host's clock can be slewed by up to 10%, one ninth of
+    /// `max` is reserved as a safety margin. Each hit costs an extra read of the system clock.
+    ///
+    /// This setting cannot be combined with [`grace`](Self::grace) or
+    /// [`stale_while_revalidate`](Self::stale_while_revalidate).
+    #[doc(alias = "bounded_staleness")]
     pub const fn max_staleness(mut self, max: Duration) -> Self {
         self.max_staleness = Some(max);
         self
@@ -166,23 +203,31 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         Self { horizon: Some(horizon), ..self.max_staleness(max) }
     }
 
-    /// Whether values that are invalidated [softly](crate::Invalidate::soft) are kept, to be shown while they
-    /// are loaded anew; see [`Cache::get_or_load_stale`]. `false` unless set, and then soft is hard.
+    /// Sets whether [softly invalidated](crate::Invalidate::soft) values are kept while they are
+    /// reloaded. Defaults to `false`.
+    ///
+    /// [`Cache::get_or_load_stale`] returns such values, marked as stale. When this is `false`, a
+    /// soft invalidation removes the entry like any other.
     pub const fn stale_while_revalidate(mut self, keeps_stale: bool) -> Self {
         self.settings.keeps_stale = keeps_stale;
         self
     }
 
-    /// For how long past its end a value can stand in for a new one, marked, where that can't be had: see
-    /// [`LoadingCache`](crate::LoadingCache) and [`Cache::get_or_load_stale`]. `get` does not return it, and an
-    /// invalidation drops it at once. Nothing unless set.
+    /// Sets how long an expired value is kept as a fallback. Off by default.
+    ///
+    /// During the grace period, [`LoadingCache`](crate::LoadingCache) and
+    /// [`Cache::get_or_load_stale`] can return the value, marked as stale, when no fresh one is
+    /// available. [`Cache::get`] never returns it, and an invalidation removes it immediately.
+    #[doc(alias = "stale_if_error")]
     pub const fn grace(mut self, grace: Duration) -> Self {
         self.settings.grace = Some(grace);
         self
     }
 
-    /// Whether invalidations carry the key instead of its 64-bit hash, for watchers that want the
-    /// text; `false` unless set.
+    /// Sets whether invalidations carry the full key instead of its 64-bit hash. Defaults to
+    /// `false`.
+    ///
+    /// Enable this if [watchers](crate::Mesh::watch) need to see the keys.
     pub const fn full_keys(mut self, full_keys: bool) -> Self {
         self.full_keys = full_keys;
         self
@@ -202,11 +247,14 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// Keeps the cache to this process: it publishes nothing, and what other peers publish under this name
-    /// does not concern it. Here it alone says what a key has, so it can decide
-    /// [transactions](Cache::transaction). It forgets all the same: what expires, or has to make room.
+    /// Makes the cache local to this process.
     ///
-    /// Acknowledgements and tokens are about what is published, and say nothing of it.
+    /// A local cache publishes nothing and ignores other peers' invalidations for its namespace.
+    /// Because no other peer can change its entries, it supports
+    /// [transactions](Cache::transaction). Entries still expire and can be evicted.
+    ///
+    /// Acknowledgements and consistency tokens cover only published changes, so they say nothing
+    /// about a local cache.
     pub const fn local(mut self) -> Self {
         self.is_local = true;
         self
@@ -217,12 +265,16 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self.max_staleness.map(unslewed)
     }
 
-    /// The cache. While handles to one of this name are held in this mesh, it is that one, and these
-    /// settings have no effect.
+    /// Creates the cache.
+    ///
+    /// If this mesh already has a live handle for the namespace, this returns that cache and
+    /// **ignores the builder's settings**.
     ///
     /// # Errors
-    /// [`CacheError`]: the name is not valid, the capacity or the jitter is out of range, or the
-    /// namespace holds values of another type, or is local where this one is not.
+    ///
+    /// Returns a [`CacheError`], and creates nothing, if the namespace name or a setting is
+    /// invalid, if the table cannot be allocated, or if the existing cache has a different value
+    /// type or [`local`](Self::local) setting.
     pub fn build(self) -> Result<Cache<V>, CacheError> {
         let Self { mut settings, registry, mut publisher, is_local, pushes, policies, .. } = self;
         let space = Space::new(&self.namespace, self.full_keys, is_local)?;
@@ -274,8 +326,13 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
-    /// Has written values travel with their invalidation, up to 60 KiB: a peer that holds an older value of the key
-    /// has the new one at once, instead of a miss and a load. For values that many peers read and that change often.
+    /// Sends written values of up to 60 KiB along with their invalidations (write-update).
+    ///
+    /// A peer that has an older version of the key replaces it with the new value, which saves a
+    /// miss and a load. Use this for values that change often and are read by many peers.
+    /// [`CacheStats::replaced`](crate::CacheStats::replaced) counts the replacements.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # struct Db; impl Db { async fn raise(&self, _: &str) -> Result<(u64, u64), std::io::Error> { Ok((7, 120)) } }
@@ -285,24 +342,38 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
     /// let prices = mesh.cache_builder::<Versioned<u64>>("prices").push(Raw).build()?;
     /// let write = prices.begin_write("apple").await?;
     /// let (row_version, price) = db.raise("apple").await?;
-    /// write.insert(Versioned::new(row_version, price)); // others that have an older price have this one soon
+    /// write.insert(Versioned::new(row_version, price)); // Replaces older prices on other peers.
     /// # Ok(()) }
     /// ```
     ///
-    /// **What must hold**: of one key the source's versions only rise, also when it is deleted and comes back. Row
-    /// versions that begin anew do not do, nor does a value that says that there is none, unless it has a version above
-    /// all before. Another type of values needs another codec name, or another namespace.
+    /// # Requirements
     ///
-    /// **What holds.** No peer has an older value for it, in whatever order changes arrive. A value that travels
-    /// replaces one that is there and has a lower version. One with a greater version stays. Whatever else is there
-    /// goes, as if nothing had come with the invalidation: a value with the same version, or with tags. Where the key
-    /// is not, it stays away, since it may have been deleted: so changes that follow one another faster than values are
-    /// read, in some microseconds, drop it too. The new value expires when the old one would have.
+    /// The source's version of a key must always increase, even when the key is deleted and
+    /// recreated. Row versions that restart from zero are not suitable. A value that represents
+    /// "not found" also needs a version higher than all earlier ones.
     ///
-    /// Invalidations travel as ever, and so do writes of groups, with [options](crate::EntryOptions), or with
-    /// [`cascade`](crate::Write::cascade). All peers of a namespace should push, or none; one that does not, or whose
-    /// codec has another [name](Codec::name), drops the key. What it brings is in
-    /// [`replaced`](crate::CacheStats::replaced).
+    /// If you change the value type, also change the codec's [name](Codec::name) or the namespace.
+    /// Enable pushing on all peers of a namespace or on none. A peer that does not push, or whose
+    /// codec has a different name, treats a pushed value as a plain invalidation.
+    ///
+    /// # Guarantees
+    ///
+    /// Pushing never leaves a peer with an older value, whatever order the changes arrive in. The
+    /// effect depends on what the receiving peer has cached:
+    ///
+    /// | Cached entry | Effect |
+    /// | --- | --- |
+    /// | Lower version | Replaced. The new value expires when the old one would have. |
+    /// | Higher version | Kept. |
+    /// | Same version, or an entry with tags | Removed, as by a plain invalidation. |
+    /// | None | Nothing is stored, because the key may have been deleted since. |
+    ///
+    /// The old value is removed before the new one is decoded, so a second change that arrives
+    /// during decoding leaves the key uncached.
+    ///
+    /// Group writes, writes with [options](crate::EntryOptions) and writes with
+    /// [`cascade`](crate::Write::cascade) are sent as plain invalidations.
+    #[doc(alias = "write_update")]
     pub fn push(mut self, codec: impl Codec<V>) -> Self {
         self.settings.version_of = Some(|value| value.version);
         self.settings.is_foreign = is_foreign::<V>();

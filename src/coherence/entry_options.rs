@@ -1,4 +1,4 @@
-//! How one value is to be kept, beyond its namespace's settings.
+//! Per-entry options: time to live, tags, dependencies and leases.
 
 use std::time::Duration;
 
@@ -21,7 +21,11 @@ enum Tag {
     Lease(Box<[u8]>),
 }
 
-/// A time to live, tags and leases of one value.
+/// Options for one cache entry: its time to live, tags, dependencies and leases.
+///
+/// An entry can have at most 64 tags, dependencies and leases in total.
+///
+/// # Examples
 ///
 /// ```
 /// # use std::time::Duration;
@@ -35,7 +39,7 @@ enum Tag {
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug, Default)]
-#[must_use = "it says how to keep a value that is stored with it"]
+#[must_use = "options have no effect unless they are passed to a write, a fill or a load"]
 pub struct EntryOptions {
     ttl: Option<Duration>,
     tags: Vec<Tag>,
@@ -44,20 +48,23 @@ pub struct EntryOptions {
 }
 
 impl EntryOptions {
-    /// As the namespace does.
+    /// Creates options with no tags and the cache's default time to live.
     pub const fn new() -> Self {
         Self { ttl: None, tags: Vec::new(), bad_tag: None }
     }
 
-    /// At most for so long, instead of the namespace's time to live. It may go up to
-    /// 27 ms early.
+    /// Sets the entry's time to live, overriding the cache's.
+    ///
+    /// The entry may expire up to 27 ms early.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Until this tag, of 1 to 256 bytes, is invalidated: see
-    /// [`Cache::invalidate_tag`](crate::Cache::invalidate_tag). A value can have 64 tags.
+    /// Adds a tag, so that [`Cache::invalidate_tag`](crate::Cache::invalidate_tag) removes the
+    /// entry.
+    ///
+    /// A tag must be 1 to 256 bytes long. An entry can have at most 64 tags.
     pub fn tag(mut self, tag: impl AsRef<[u8]>) -> Self {
         let tag = tag.as_ref();
         if check_tag(tag).is_err() {
@@ -67,27 +74,33 @@ impl EntryOptions {
         self
     }
 
-    /// Until this key of the same cache, of which the value was made, is invalidated with
-    /// [`cascade`](crate::Invalidate::cascade). Counts as a tag.
+    /// Declares that the value is derived from `key` in the same cache.
+    ///
+    /// The entry is removed when `key` is invalidated with
+    /// [`cascade`](crate::Invalidate::cascade). Each dependency counts as a tag.
     pub fn depends_on(mut self, key: impl AsRef<[u8]>) -> Self {
         self.tags.push(Tag::Key(key.as_ref().into()));
         self
     }
 
-    /// For as long as this [`Lease`](crate::Lease) is alive, and on several until the first of them ends. Counts
-    /// as a tag. The value is stored only if the lease is alive here, and was when the load or the write began:
-    /// so grant it first.
+    /// Attaches the entry to a [`Lease`](crate::Lease), so that it is removed when the lease ends.
+    ///
+    /// Grant the lease first: the value is stored only if the lease has been active on this peer
+    /// since the load or write began. An entry with several leases is removed when the first one
+    /// ends. Each lease counts towards the limit of 64 tags.
     pub fn lease(mut self, name: impl AsRef<[u8]>) -> Self {
         // Where the cache looks for them.
         self.tags.insert(0, Tag::Lease(name.as_ref().into()));
         self
     }
 
-    /// Tells now what would keep a value from being stored with these: a tag that is empty or longer than 256
-    /// bytes, or more than 64 tags, leases and keys together.
+    /// Validates the options without storing anything.
     ///
     /// # Errors
-    /// [`PublishError::TagLength`], [`PublishError::TooManyTags`].
+    ///
+    /// - [`PublishError::TagLength`] if a tag is empty or longer than 256 bytes.
+    /// - [`PublishError::TooManyTags`] if there are more than 64 tags, dependencies and leases in
+    ///   total.
     pub fn check(&self) -> Result<(), PublishError> {
         if let Some(len) = self.bad_tag {
             return Err(PublishError::TagLength { len, max: TAG_BYTES_MAX });

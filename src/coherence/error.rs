@@ -1,6 +1,6 @@
-//! What can go wrong with a cache: one type for each kind of call.
+//! Error types for creating, loading and publishing.
 //!
-//! Every error says whether the call had an effect.
+//! The documentation of each type states whether the failed call had an effect.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,17 +15,19 @@ use super::policy::PolicyError;
 use super::queue::{Closed, TryReserveError};
 use weft_cache::{InvalidPattern, NoMemory};
 
-/// Caches that one mesh holds in a process at a time: a bound on what a program can take that makes
-/// names from its input. A dropped cache leaves its place to others.
+/// The maximum number of caches that one mesh can have at a time in a process.
+///
+/// This bounds the memory of a program that derives namespace names from its input. Dropped caches
+/// do not count.
 pub const NAMESPACES_MAX: usize = 65_536;
 
-/// The key is longer than a record can carry. Nothing was changed.
+/// An error returned when a key is longer than 64 KiB. The call had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a key of {len} bytes is too long: at most {max}")]
+#[error("key is too long: {len} bytes, the limit is {max}")]
 pub struct KeyTooLong {
     /// The key's length in bytes.
     pub len: usize,
-    /// The longest key there can be, in bytes.
+    /// The maximum key length in bytes.
     pub max: usize,
 }
 
@@ -54,136 +56,144 @@ pub(super) fn check_reason(note: Option<&Note>) -> Result<(), PublishError> {
     Ok(())
 }
 
-/// A namespace can't be used. Nothing was changed.
+/// An error returned when a namespace cannot be used. The call had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum NamespaceError {
     /// The name is empty, too long, or not printable ASCII.
     #[error(transparent)]
     Invalid(#[from] InvalidName),
-    /// The process holds [`NAMESPACES_MAX`] caches already.
-    #[error("more than {max} caches at a time")]
+    /// The mesh already has [`NAMESPACES_MAX`] caches in this process.
+    #[error("too many caches: the limit is {max}; drop unused caches")]
     TooMany {
-        /// How many there can be.
+        /// The maximum number of caches.
         max: usize,
     },
 }
 
-/// A call was not published. It had no effect here either: whatever the cache held, it still holds.
+/// An error returned when a write, invalidation, lease operation or message cannot be published.
+///
+/// The call had no effect, on other peers or on the local cache.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// See [`struct@KeyTooLong`].
-    #[error("a key of {len} bytes is too long: at most {max}")]
+    /// The key is longer than 64 KiB. See [`struct@KeyTooLong`].
+    #[error("key is too long: {len} bytes, the limit is {max}")]
     KeyTooLong {
         /// The key's length in bytes.
         len: usize,
-        /// The longest key there can be, in bytes.
+        /// The maximum key length in bytes.
         max: usize,
     },
-    /// The tag is empty or longer than there can be.
-    #[error("a tag of {len} bytes is out of range: 1 to {max}")]
+    /// A tag or lease name is empty or too long.
+    #[error("tag or lease name must be 1 to {max} bytes long, got {len}")]
     TagLength {
-        /// The tag's length in bytes.
+        /// The length of the tag or lease name in bytes.
         len: usize,
-        /// The longest tag there can be, in bytes.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// A lease can't live for so long, or for so short a time.
-    #[error("a lifetime of {lifetime:?} is out of range: 1ms to {max:?}")]
+    /// A lease's lifetime is shorter than 1 ms or longer than 30 days.
+    #[error("lease lifetime must be between 1ms and {max:?}, got {lifetime:?}")]
     Lifetime {
-        /// What was asked for.
+        /// The requested lifetime.
         lifetime: Duration,
-        /// The longest there can be.
+        /// The maximum lifetime.
         max: Duration,
     },
-    /// There is nothing to keep alive: the lease was never granted, or is over, as far as this peer knows.
-    #[error("no such lease is alive here: grant it")]
+    /// The lease cannot be renewed because it has ended or this peer has not seen it granted.
+    #[error("cannot renew the lease: it has ended or is unknown to this peer; grant it first")]
     NoLease,
-    /// As many leases are alive in the namespace as there can be.
-    #[error("{max} leases are alive in this namespace already, as many as there can be")]
+    /// The namespace has reached its limit of active leases.
+    #[error("cannot grant the lease: the namespace has reached its limit of {max} active leases")]
     TooManyLeases {
-        /// How many there can be.
+        /// The maximum number of active leases.
         max: usize,
     },
-    /// A value can't have so many tags.
-    #[error("{tags} tags are too many: at most {max}")]
+    /// An entry has too many tags. Dependencies and leases count as tags.
+    #[error("too many tags: {tags}, the limit is {max}, including dependencies and leases")]
     TooManyTags {
-        /// How many there are.
+        /// The number of tags given.
         tags: usize,
-        /// How many there can be.
+        /// The maximum number of tags per entry.
         max: usize,
     },
-    /// See [`InvalidPattern`].
+    /// The glob pattern is invalid.
     #[error(transparent)]
     Pattern(#[from] InvalidPattern),
-    /// There is no group of so many keys.
-    #[error("a group of {keys} keys is out of range: 1 to {max}")]
+    /// A group write or transaction has no keys, or too many.
+    #[error("a group write or transaction must have 1 to {max} keys, got {keys}")]
     GroupKeys {
-        /// How many it has.
+        /// The number of keys given.
         keys: usize,
-        /// The most there can be.
+        /// The maximum number of keys.
         max: usize,
     },
-    /// The keys of a group don't fit one batch, and it would not arrive as one.
-    #[error("the keys of a group have {len} bytes together, at most {max}")]
+    /// The keys of a group are too long in total to be delivered atomically in one batch.
+    #[error("keys of a group write or transaction are too long: {len} bytes, the limit is {max}")]
     GroupBytes {
-        /// How long they are together, in bytes.
+        /// The total length of the keys in bytes.
         len: usize,
-        /// The longest they can be.
+        /// The maximum total length in bytes.
         max: usize,
     },
-    /// What a key is to have would not be clear.
-    #[error("a group names a key twice")]
+    /// A group write or transaction changes the same key more than once.
+    #[error("duplicate key in a group write or transaction")]
     KeyTwice,
-    /// What depends on keys can be taken along where keys are named.
-    #[error("an invalidation of a tag, a prefix or a pattern can't cascade: name the keys")]
+    /// [`cascade`](crate::Invalidate::cascade) was used with a tag, prefix or pattern.
+    #[error("cannot cascade an invalidation by tag, prefix or pattern; invalidate by key instead")]
     Cascade,
-    /// The reason is longer than there can be.
-    #[error("a reason of {len} bytes is too long: at most {max}")]
+    /// The [`reason`](crate::Invalidate::reason) is too long.
+    #[error("reason is too long: {len} bytes, the limit is {max}")]
     ReasonTooLong {
         /// The reason's length in bytes.
         len: usize,
-        /// The longest there can be, in bytes.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// A key and its message are longer together than a record can carry.
-    #[error("a key and a message of {len} bytes are too long: at most {max} together")]
+    /// A message and its key are too long in total.
+    #[error("message is too long: {len} bytes including the key, the limit is {max}")]
     MessageTooLong {
-        /// Their length in bytes.
+        /// The total length of the key and the message in bytes.
         len: usize,
-        /// The most there can be, in bytes.
+        /// The maximum total length in bytes.
         max: usize,
     },
-    /// No peer has this name, or none names this zone: among the members, down or not.
-    #[error("no peer or zone {name:?} is known")]
+    /// A target matches the name or zone of no known member, live or down, or is not a valid region
+    /// name.
+    #[error("unknown target {name:?}: no known peer or zone has this name")]
     UnknownTarget {
-        /// What was named.
+        /// The unknown name.
         name: String,
     },
-    /// More peers and zones are named than there can be.
-    #[error("{targets} peers and zones are too many: at most {max}")]
+    /// An invalidation targets too many peers and zones, or too many regions.
+    #[error("too many target peers, zones or regions: {targets}, the limit is {max}")]
     TooManyTargets {
-        /// How many were named.
+        /// The number of targets given.
         targets: usize,
-        /// How many there can be.
+        /// The maximum number of targets.
         max: usize,
     },
-    /// The publish queue is full. Only `try_now` says so, and who bounds how long it waits; the other ways
-    /// wait.
-    #[error("the publish queue is full: try again, or wait for room")]
+    /// The publish queue is full.
+    ///
+    /// Returned by `try_now` and by calls with a timeout. Other calls wait for capacity instead. A
+    /// request for a consistency token also returns this when too many requests are pending.
+    #[error("the publish queue is full; retry later, or wait for capacity")]
     Backpressure,
-    /// Half of the places in the publish queue are held by writes under way. No call waits for these:
-    /// it would wait for the application itself.
-    #[error("{max} writes are under way already, as many as there can be: end some first")]
+    /// Unfinished writes occupy half of the publish queue, which is their limit.
+    ///
+    /// The call fails instead of waiting, because only the application can finish those writes and
+    /// waiting could deadlock.
+    #[error("too many writes in flight: the limit is {max}; finish or cancel some first")]
     TooManyWrites {
-        /// How many there can be.
+        /// The maximum number of writes in flight.
         max: usize,
     },
-    /// The mesh has left, its loop has ended, or this is a fork of the process that joined it.
-    #[error("the mesh has left: nothing is published any more")]
+    /// This peer has left the mesh, its event loop has stopped, or the caller is a forked child of
+    /// the process that started the mesh.
+    #[error("cannot publish: this peer has left the mesh or is no longer running")]
     Closed,
-    /// See [`NamespaceError`].
+    /// The namespace cannot be used.
     #[error(transparent)]
     Namespace(#[from] NamespaceError),
 }
@@ -210,11 +220,13 @@ impl From<TryReserveError> for PublishError {
     }
 }
 
-/// Why [`get_or_load`](super::Cache::get_or_load) has no value. Nothing was stored.
+/// An error returned by [`get_or_load`](super::Cache::get_or_load) and its variants. Nothing was
+/// stored.
 ///
-/// It is an [`Error`](std::error::Error) where the loader's error is one, so `?` takes it into
-/// `Box<dyn Error + Send + Sync>` and `anyhow::Error`. A loader that itself fails with one of these, which
-/// are no `Error` themselves, needs [`into_error`](Self::into_error) before the `?`:
+/// This type implements [`Error`](std::error::Error) if the loader's error `E` does, so `?`
+/// converts it to `Box<dyn Error + Send + Sync>` or `anyhow::Error`. Those two types do not
+/// implement `Error` themselves. If the loader returns one of them, call
+/// [`into_error`](Self::into_error) before `?`:
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> anyhow::Result<()> {
@@ -238,14 +250,16 @@ impl From<TryReserveError> for PublishError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LoadError<E> {
-    /// The key is too long; the loader was not called.
+    /// The key is too long. The loader was not called.
     Key(KeyTooLong),
-    /// The loader failed: the caller's own, or that of the caller whose load it had joined. All who
-    /// waited for that load share the error.
+    /// The loader returned an error.
+    ///
+    /// All callers that shared the load receive the same error, so it may come from another
+    /// caller's loader.
     Loader(Arc<E>),
-    /// The loader panicked, or a clone or the weigher of its value did.
+    /// The loader, the value's `Clone` implementation or the weigher panicked.
     Panicked,
-    /// The caller is a loader itself, and the load it asks for waits for it.
+    /// A loader requested a key whose load is waiting for that loader, which would deadlock.
     Recursive,
 }
 
@@ -255,13 +269,13 @@ impl<E> fmt::Display for LoadError<E> {
             Self::Key(error) => return fmt::Display::fmt(error, f),
             Self::Loader(_) => "the loader failed",
             Self::Panicked => "the loader panicked",
-            Self::Recursive => "a loader asks for a key whose load waits for it",
+            Self::Recursive => "recursive load: a loader requested a key that is waiting for it",
         })
     }
 }
 
 impl<E: std::error::Error + 'static> std::error::Error for LoadError<E> {
-    /// The loader's own error, so that it can be downcast; a derived one would give the `Arc`.
+    /// Returns the loader's own error, not the `Arc` around it, so that it can be downcast.
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Self::Loader(error) => Some(&**error),
@@ -271,9 +285,11 @@ impl<E: std::error::Error + 'static> std::error::Error for LoadError<E> {
 }
 
 impl<E> LoadError<E> {
-    /// The same as an [`Error`](std::error::Error), where the loader fails with `anyhow::Error`,
-    /// `Box<dyn Error + Send + Sync>`, or another type that only refers to one. Its source is the loader's
-    /// error.
+    /// Converts this into a type that implements [`Error`](std::error::Error).
+    ///
+    /// Use this when the loader fails with `anyhow::Error`, `Box<dyn Error + Send + Sync>` or
+    /// another wrapper that does not implement `Error` itself. The result's `source` is the
+    /// loader's error.
     pub fn into_error(self) -> impl std::error::Error + Send + Sync + 'static
     where
         E: AsRef<dyn std::error::Error + Send + Sync> + fmt::Debug + Send + Sync + 'static,
@@ -309,79 +325,82 @@ impl<E> From<KeyTooLong> for LoadError<E> {
     }
 }
 
-/// A cache can't be made. Nothing was changed.
+/// An error returned when a cache cannot be created. The call had no effect.
 #[derive(Clone, Debug, PartialEq, Error)]
 #[non_exhaustive]
 pub enum CacheError {
-    /// See [`NamespaceError`].
+    /// The namespace cannot be used.
     #[error(transparent)]
     Namespace(#[from] NamespaceError),
-    /// The capacity is not between 1 and the most there can be.
-    #[error("a capacity of {capacity} entries is out of range: 1 to {max}")]
+    /// The capacity is zero or too large.
+    #[error("capacity must be 1 to {max} entries, got {capacity}")]
     Capacity {
-        /// What was asked for.
+        /// The requested capacity.
         capacity: usize,
-        /// The most there can be.
+        /// The maximum capacity.
         max: usize,
     },
-    /// The system has no room for a table of this capacity.
-    #[error("no memory for a cache of this capacity: its table takes {bytes} bytes")]
+    /// The hash table for the requested capacity could not be allocated.
+    #[error("cannot allocate {bytes} bytes for the cache's table; lower the capacity")]
     Memory {
-        /// What was asked for. Of this, only what is used would have been taken.
+        /// The requested address space in bytes. Only the used part would have consumed memory.
         bytes: usize,
     },
-    /// A part is not between 0 and 1.
-    #[error("a jitter of {jitter} is out of range: 0 to 1")]
+    /// The jitter is not between 0 and 1.
+    #[error("jitter must be between 0 and 1, got {jitter}")]
     Jitter {
-        /// What was asked for.
+        /// The requested jitter.
         jitter: f32,
     },
-    /// A time to live does not grow by this.
-    #[error("a time to live grows by a factor above 1, not by {factor}")]
+    /// The time-to-live growth factor is not a finite number greater than 1.
+    #[error("the time_to_live_grows factor must be finite and greater than 1, got {factor}")]
     Growth {
-        /// What was asked for.
+        /// The requested factor.
         factor: f32,
     },
-    /// A cache that bounds how stale a value may be can't show any that is known to be.
-    #[error("max_staleness excludes stale_while_revalidate and grace")]
+    /// [`max_staleness`](super::CacheBuilder::max_staleness) was combined with a setting that
+    /// serves stale values.
+    #[error("max_staleness cannot be combined with stale_while_revalidate or grace")]
     StaleAndBounded,
-    /// See [`PolicyError`].
+    /// A policy is invalid.
     #[error(transparent)]
     Policy(#[from] PolicyError),
-    /// A cache that loads by itself was not built within a tokio runtime.
-    #[error(
-        "no tokio runtime: a cache with a loader is built within the one that is to run its loads"
-    )]
+    /// A cache with a loader was built outside a tokio runtime.
+    #[error("no tokio runtime: build a cache with a loader inside the runtime that runs its loads")]
     NoRuntime,
-    /// No load could ever run, or more than tokio can count.
-    #[error("{max_loads} loads at a time are out of range: 1 to 2,305,843,009,213,693,951")]
+    /// The limit on concurrent loads is zero, or larger than tokio's semaphore supports.
+    #[error("max_loads must be 1 to 2,305,843,009,213,693,951, got {max_loads}")]
     MaxLoads {
-        /// What was asked for.
+        /// The requested limit.
         max_loads: usize,
     },
-    /// A part is not between 0 and 1.
-    #[error("to refresh after {part} of a time to live is out of range: 0 to 1")]
+    /// The refresh-ahead fraction is not between 0 and 1.
+    #[error("refresh_ahead must be between 0 and 1, got {part}")]
     RefreshAhead {
-        /// What was asked for.
+        /// The requested fraction.
         part: f32,
     },
-    /// The namespace has a cache that is [local](super::CacheBuilder::local) where a shared one was asked for,
-    /// or the other way round.
-    #[error("namespace {namespace:?} has a cache that is {}", if *is_local { "local" } else { "shared" })]
+    /// The namespace already has a cache with a different [`local`](super::CacheBuilder::local)
+    /// setting.
+    #[error(
+        "namespace {namespace:?} already has a {} cache; use the same `local` setting or another \
+         namespace",
+        if *is_local { "local" } else { "shared" }
+    )]
     Local {
-        /// The namespace.
+        /// The namespace's name.
         namespace: String,
-        /// Whether the cache that it has is local.
+        /// Whether the existing cache is local.
         is_local: bool,
     },
-    /// The namespace has a cache whose values are of another type.
+    /// The namespace already has a cache with a different value type.
     #[error("namespace {namespace:?} holds values of type {held}, not {wanted}")]
     TypeMismatch {
-        /// The namespace.
+        /// The namespace's name.
         namespace: String,
-        /// The type it holds.
+        /// The value type of the existing cache.
         held: &'static str,
-        /// The type asked for.
+        /// The requested value type.
         wanted: &'static str,
     },
 }

@@ -1,9 +1,8 @@
-//! Group writes: several keys that one transaction of their source changes, written as one.
+//! Group writes: atomic writes of several keys that one source transaction changes.
 //!
-//! In: keys, and then what the source has for each. Out: all values stored here, or all keys
-//! invalidated, and one record of all keys for the other peers, which drop them as one. For each key
-//! holds what holds for a single [`write`](super::write); if anything came over one of them since the
-//! group began, the values of the others are not stored either.
+//! A group stores all of its values locally or invalidates all of its keys, then publishes one
+//! record that other peers apply atomically. Each key is fenced as in a single
+//! [`write`](super::write). If any key was overtaken, no value is stored.
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,32 +42,38 @@ pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
     Ok(())
 }
 
-/// A write of several keys that is to begin: see [`Cache::begin_write_all`]. It waits for room in the
-/// publish queue in the ways that a [`BeginWrite`](crate::BeginWrite) does.
+/// A request to begin a group write, returned by [`Cache::begin_write_all`].
+///
+/// Complete it with `.await`, [`try_now`](Self::try_now) or [`blocking`](Self::blocking), like a
+/// [`BeginWrite`](crate::BeginWrite).
 ///
 /// # Errors
-/// All ways fail as those of a `BeginWrite`, and with [`PublishError::GroupKeys`],
-/// [`PublishError::GroupBytes`] and [`PublishError::KeyTwice`].
-#[must_use = "no write begins until it is awaited, or ended by `try_now` or `blocking`"]
+///
+/// Fails like a `BeginWrite`, and also with [`PublishError::GroupKeys`],
+/// [`PublishError::GroupBytes`] or [`PublishError::KeyTwice`]. No write has begun in that case.
+#[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
 pub struct BeginGroupWrite<'a, V: Clone + Send + Sync + 'static, K> {
     cache: &'a Cache<V>,
     keys: Vec<K>,
 }
 
 impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K> {
-    /// Never waits.
+    /// Begins the write without waiting.
     ///
     /// # Errors
-    /// See [`BeginGroupWrite`]; also [`PublishError::Backpressure`] while the publish queue has no room
-    /// for all keys.
+    ///
+    /// Returns [`PublishError::Backpressure`] if the publish queue cannot take all keys. See
+    /// [`BeginGroupWrite`] for the other errors.
     pub fn try_now(mut self) -> Result<GroupWrite<V>, PublishError> {
         self.attempt(Portion::Whole)
     }
 
-    /// Waits while the publish queue is full, and blocks the thread meanwhile. Not for asynchronous
-    /// code: it would hold up everything that runs on this thread.
+    /// Begins the write, blocking the thread while the publish queue is full.
+    ///
+    /// Do not call this from async code: it stalls every task on the thread.
     ///
     /// # Errors
+    ///
     /// See [`BeginGroupWrite`].
     pub fn blocking(self) -> Result<GroupWrite<V>, PublishError> {
         self.block()
@@ -115,11 +120,12 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginGroupWrite<'_, V, 
     }
 }
 
-/// A write of several keys under way: their source is about to change them in one transaction, or has.
+/// An in-flight write of several keys that the source changes in one transaction.
 ///
-/// [`insert`](Self::insert) ends it with what the source has now. Dropping it invalidates all keys, here
-/// and everywhere. Only [`cancel`](Self::cancel) does nothing. None of these waits, or can fail.
-#[must_use = "a write that is dropped only invalidates"]
+/// After the transaction commits, call [`insert`](Self::insert) with the new values. Dropping the
+/// write invalidates all of its keys on all peers. Call [`cancel`](Self::cancel) if the source
+/// certainly did not change. None of these waits or returns an error.
+#[must_use = "dropping a write invalidates its keys; call `insert` or `cancel`"]
 pub struct GroupWrite<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
     keys: Vec<GroupKey>,
@@ -132,14 +138,16 @@ pub struct GroupWrite<V: Clone + Send + Sync + 'static> {
 }
 
 impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
-    /// The source has changed, and has these values for the keys, in the order in which they were given;
-    /// `None`, or no value at all, for a key that it has no more. Stores them as one, unless one of the
-    /// keys was overtaken: then all are removed. The other peers drop all keys as one.
+    /// Stores the source's new values atomically, and invalidates all keys on other peers.
+    ///
+    /// Pass the values in the same order as the keys. `None`, or a missing trailing value, removes
+    /// that key. If any key was [overtaken](Written::Overtaken), nothing is stored and all keys are
+    /// removed. Other peers remove the keys atomically.
     pub fn insert(self, values: impl IntoIterator<Item = Option<V>>) -> Written {
         self.insert_with_options(values, &EntryOptions::new())
     }
 
-    /// As [`insert`](Self::insert), with a time to live, tags or leases that all values have.
+    /// Like [`insert`](Self::insert), with a time to live, tags or leases for all values.
     pub fn insert_with_options(
         mut self,
         values: impl IntoIterator<Item = Option<V>>,
@@ -169,8 +177,9 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         if self.publish() { written } else { Written::Unpublished }
     }
 
-    /// The source has not changed, and will not: nothing is invalidated. Where that is not certain,
-    /// drop the write instead.
+    /// Ends the write without invalidating anything.
+    ///
+    /// Call this only if the source has not changed and will not. If in doubt, drop the write.
     pub fn cancel(mut self) {
         self.open = false;
     }
@@ -214,30 +223,42 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for GroupWrite<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Begins a write of several keys that change as one: those that one transaction of the source
-    /// changes, 256 at most, with 60 KiB together. Call it before the transaction, and end the write after.
+    /// Begins an atomic write of several keys that one source transaction changes.
+    ///
+    /// Call this before the transaction, and finish the [`GroupWrite`] after it commits. A group
+    /// has 1 to 256 distinct keys, of at most 60 KiB in total.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # struct Db; impl Db { async fn transfer(&self, _: [&str; 2], _: u32) -> Result<[u32; 2], std::io::Error> { Ok([90, 110]) } }
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (mesh, db) = (weft::Mesh::standalone("bank").start().await?, Db);
     /// let accounts = mesh.cache::<u32>("accounts")?;
-    /// let write = accounts.begin_write_all(["ann", "bob"]).await?; // first,
-    /// let balances = db.transfer(["ann", "bob"], 10).await?; // then the source,
-    /// write.insert(balances.map(Some)); // then the cache
+    /// let write = accounts.begin_write_all(["ann", "bob"]).await?;
+    /// let balances = db.transfer(["ann", "bob"], 10).await?;
+    /// write.insert(balances.map(Some));
     /// assert_eq!(accounts.get_many(["ann", "bob"]), [Some(90), Some(110)]);
     /// # Ok(()) }
     /// ```
     ///
-    /// **What holds**, beside what holds for [each write](Self::begin_write): [`get_many`](Self::get_many)
-    /// never returns a new value of the group beside an old one that it replaced, nor, on another peer, some
-    /// of the old values after others were dropped for it. Whoever looks the keys up one by one, and has
-    /// found a new value, finds no old one afterwards.
+    /// # Guarantees
     ///
-    /// **What does not.** A group is seen as one, and not isolated from other writers: one that changes a
-    /// key of it makes all of them misses, or replaces that key alone. A peer that loads one of the keys
-    /// after the source has changed, and before the group ends or its record arrives there, has the new
-    /// value beside old ones until then. Values that are never to be seen apart belong under one key.
+    /// In addition to the guarantees of [`begin_write`](Self::begin_write):
+    ///
+    /// - [`get_many`](Self::get_many) never mixes the group's new values with the old values that
+    ///   they replaced. On other peers it never sees the group partially invalidated.
+    /// - Once a single-key lookup has returned one of the new values, later lookups return none of
+    ///   the old ones.
+    ///
+    /// # Limitations
+    ///
+    /// A group is not isolated from other writers. A concurrent write of one key either turns all
+    /// keys into misses or replaces only that key.
+    ///
+    /// Loads ignore groups. A peer that loads one key after the source has changed has that new
+    /// value next to old ones until the group finishes or its invalidation arrives. Store values
+    /// that must always be seen together under one key.
     pub fn begin_write_all<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,

@@ -1,7 +1,7 @@
-//! The public handle of one namespace's cache.
+//! The [`Cache`] handle: lookups, and the entry points for invalidations.
 //!
-//! In: an application's lookups, loads, fills and invalidations; other peers' invalidations, through
-//! [`AnyCache`]. Out: values. What publishes is in `invalidate` and `write`.
+//! The mesh's event loop applies other peers' invalidations through [`AnyCache`]. Publishing is
+//! implemented in `invalidate` and `write`.
 
 use std::any::type_name;
 use std::fmt;
@@ -30,37 +30,110 @@ use weft_cache::flight::Flights;
 use weft_cache::sync::drop_later;
 use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
 
-/// The cache of one namespace, kept coherent with the caches of the same name on every peer.
+/// A concurrent in-memory cache that stays coherent with the caches of the same name on other
+/// peers.
 ///
-/// Cheap to clone; all handles of a namespace in one mesh share its entries, and the last one
-/// dropped frees them. Keys are bytes, at most 64 KiB. A hit takes no lock: [`get`](Self::get) clones
-/// the value, so wrap large ones in an `Arc`; [`with`](Self::with) reads it where it lies. What is
-/// written travels as an invalidation: the other peers drop their copies and load anew, unless the cache
-/// [pushes](crate::CacheBuilder::push) values.
+/// Each peer caches its own copies of values from a *source*, such as a database. When one peer
+/// writes or invalidates a key, the others remove their copies and reload on the next miss. Values
+/// are not sent between peers unless you enable it, for example with
+/// [`CacheBuilder::push`](crate::CacheBuilder::push).
 ///
-/// Values that leave the cache, or are refused by it, are dropped soon after, on a thread of the
-/// process for nothing else, `weft-drops`. So their `Drop` may block, take any lock, panic, or use
-/// caches; those that still wait when the process ends are not dropped. Only when more than 65,536
-/// wait, and more than the cache may hold, does it store nothing new for a while: the caller that gives
-/// it a value then drops that value itself, at the end of the call, and a write only invalidates. Plain
-/// memory (`String`, `Vec<u8>`, and these and slices behind `Box` or `Arc`) is freed by the thread that
-/// writes.
+/// The name of a cache is its *namespace*. Create a cache with
+/// [`Mesh::cache`](crate::Mesh::cache), or with [`Mesh::cache_builder`](crate::Mesh::cache_builder)
+/// to set its capacity and expiry. Keys are byte strings of at most 64 KiB.
 ///
-/// In the child of a fork a cache serves what it held, until it expires. Nobody tells it of changes, so
-/// it stores nothing new: each miss is a load, and writes fail with
-/// [`PublishError::Closed`](crate::PublishError::Closed). What is invalidated there takes others along.
-/// A child that is to fill caches starts a mesh of its own.
+/// # Examples
 ///
 /// ```
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let mesh = weft::Mesh::standalone("shop").start().await?;
-/// let users = mesh.cache::<String>("users")?;
-/// let ann = users.get_or_load("ann", async || Ok::<_, std::io::Error>("Ann".to_owned())).await?;
-/// assert_eq!(users.get("ann"), Some(ann));
-/// users.invalidate("ann").await?; // here at once, everywhere soon
-/// assert_eq!(users.get("ann"), None);
-/// # Ok(()) }
+/// use std::time::Duration;
+///
+/// async fn load_user(id: &str) -> std::io::Result<String> {
+///     Ok(format!("user {id}")) // Query the database here.
+/// }
+///
+/// #[tokio::main(flavor = "current_thread")]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     // A standalone mesh has no network. Use `Mesh::builder` to join other peers.
+///     let mesh = weft::Mesh::standalone("shop").start().await?;
+///     let users = mesh
+///         .cache_builder::<String>("users")
+///         .capacity(10_000)
+///         .time_to_live(Duration::from_secs(300))
+///         .build()?;
+///
+///     // Read through the cache. Concurrent misses of one key share one load.
+///     let id = "42".to_owned();
+///     let user = users.get_or_load("42", async move || load_user(&id).await).await?;
+///     assert_eq!(users.get("42"), Some(user));
+///
+///     // Begin a write, update the database, then store the new value.
+///     let write = users.begin_write("42").await?;
+///     // ... update the database ...
+///     write.insert("Ann".to_owned());
+///     assert_eq!(users.get("42").as_deref(), Some("Ann"));
+///
+///     // Or remove the key, here immediately and on other peers asynchronously.
+///     users.invalidate("42").await?;
+///     assert_eq!(users.get("42"), None);
+///
+///     mesh.leave().await;
+///     Ok(())
+/// }
 /// ```
+///
+/// # Choosing a method
+///
+/// | Task | Methods |
+/// | --- | --- |
+/// | Read cached values | [`get`](Self::get), [`with`](Self::with), [`get_many`](Self::get_many), [`scan`](Self::scan) |
+/// | Load on a miss | [`get_or_load`](Self::get_or_load), [`get_or_load_with`](Self::get_or_load_with), [`get_or_load_stale`](Self::get_or_load_stale) |
+/// | Store a value read from the source | [`reserve`](Self::reserve), [`reserve_any`](Self::reserve_any) |
+/// | Change the source and the cache | [`write_through`](Self::write_through), [`begin_write`](Self::begin_write), [`begin_write_all`](Self::begin_write_all) |
+/// | Remove entries on all peers | [`invalidate`](Self::invalidate), [`invalidate_tag`](Self::invalidate_tag), [`invalidate_prefix`](Self::invalidate_prefix), [`invalidate_all`](Self::invalidate_all) |
+/// | Read your writes on another peer | [`get_at_least`](Self::get_at_least) |
+/// | Keep entries across a restart | [`save_to`](Self::save_to), [`restore_from`](Self::restore_from) |
+///
+/// There is no plain `insert`. To reject a stale value, the cache must know when you started to
+/// read or change the source, so every store begins with a load, a reservation or a write.
+///
+/// The guides `docs/guide/caching.md` and `docs/guide/invalidation.md` cover these tasks.
+///
+/// # Consistency
+///
+/// Caches are eventually consistent: another peer can return the old value until the invalidation
+/// reaches it. A load that overlaps an invalidation of its key is not stored. For stronger
+/// guarantees, see [`Invalidate::acked`], [`ConsistencyToken`](crate::ConsistencyToken) and
+/// [`CacheBuilder::max_staleness`](crate::CacheBuilder::max_staleness).
+///
+/// Keep the [`Mesh`](crate::Mesh) alive for as long as you use the cache. After the peer has left
+/// the mesh, the cache still serves and loads values but receives no invalidations.
+///
+/// # Sharing a cache
+///
+/// Cloning a `Cache` is cheap. All handles for one namespace of a mesh share the same entries,
+/// which are freed when the last handle is dropped.
+///
+/// A hit takes no lock. [`get`](Self::get) clones the value, so wrap large values in an `Arc`, or
+/// borrow them with [`with`](Self::with).
+///
+/// # Dropping values
+///
+/// Removed and rejected values are dropped soon afterwards on a dedicated background thread,
+/// `weft-drops`. A value's `Drop` implementation may therefore block, take locks, panic or use
+/// caches. Values still queued when the process exits are never dropped. Plain memory (`String`,
+/// `Vec<u8>`, and these or slices inside a `Box` or `Arc`) is freed by the writing thread instead.
+///
+/// If the drop backlog exceeds both 65,536 values and the cache's capacity, the cache temporarily
+/// stops storing values. A cache with a maximum weight also stops if more than 4,096 queued values
+/// weigh too much in total. The calling thread then drops the rejected value at the end of the
+/// call, and a write only invalidates.
+///
+/// # Forking
+///
+/// In a forked child process, the cache serves its existing entries until they expire. It receives
+/// no invalidations and therefore stores nothing new: every miss runs the loader, and writes fail
+/// with [`PublishError::Closed`](crate::PublishError::Closed). An invalidation in the child may
+/// also remove unrelated entries. A child that needs to cache values must start its own mesh.
 pub struct Cache<V: Clone + Send + Sync + 'static> {
     pub(super) shared: Arc<Shared<V>>,
 }
@@ -91,8 +164,11 @@ pub(super) struct Shared<V: Clone + Send + Sync + 'static> {
     figures: ArcSwapOption<Figures>,
 }
 
-/// A number that is shown: the metric's name, its value, and a sentence that says what it is. Names begin with `weft_`, and
-/// those that end in `_total` only rise.
+/// A custom metric, as `(name, value, description)`. See [`Cache::show_figures`].
+///
+/// The name starts with `weft_`. A name that ends in `_total` is a counter, whose value must never
+/// decrease.
+#[doc(alias = "metric")]
 pub type Figure = (&'static str, u64, &'static str);
 
 type Figures = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;
@@ -103,17 +179,22 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         Self { shared }
     }
 
-    /// The value of `key`, if it is here. Never waits, and never asks another peer.
+    /// Returns a clone of the cached value for `key`, or `None` on a miss.
+    ///
+    /// This method never waits and never contacts another peer.
     #[inline]
     #[must_use]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<V> {
         self.with(key, |entry| entry.value().clone())
     }
 
-    /// What `read` makes of the entry of `key`, if it is here. Nothing is copied. Never waits.
+    /// Calls `read` with the cached entry for `key` and returns its result, or `None` on a miss.
     ///
-    /// While `read` runs, no memory of the process's caches is freed: keep it short, and never wait
-    /// in it. It may use this cache and others.
+    /// The value is borrowed, not cloned, and the lookup never waits. `read` may use this cache and
+    /// others. Keep it short and do not block in it: while it runs, no cache in the process can
+    /// reclaim memory.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -134,11 +215,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         self.shared.store.with(self.shared.hash(key), key, read)
     }
 
-    /// The values of several keys, in their order, as far as they are here. What a
-    /// [group](Self::begin_write_all) or a [transaction](Self::transaction) changed is in it whole, or not at
-    /// all. Takes no lock, unless one group follows the other; a look-up for each key otherwise.
+    /// Returns the cached values for `keys`, in order, with `None` for each miss.
     ///
-    /// What single loads and writes brought is as it was when each key was looked up.
+    /// The result reflects either all or none of a [group write](Self::begin_write_all) or a
+    /// [transaction](Self::transaction). It is not a snapshot with respect to single-key loads and
+    /// writes: each key is read at a slightly different time.
+    ///
+    /// This costs one lookup per key. It takes locks only if it repeatedly races with group writes.
+    #[doc(alias = "mget")]
     #[must_use]
     pub fn get_many<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Vec<Option<V>> {
         let keys: Vec<K> = keys.into_iter().collect();
@@ -147,16 +231,20 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         self.shared.store.with_all(&hashed, |entry| entry.value().clone())
     }
 
-    /// Drops the value of `key` here, and on every other peer. Loads and writes of it that are under
-    /// way, here or there, are not stored. Call it after the source has changed; to store the new
-    /// value at once, see [`begin_write`](Self::begin_write).
+    /// Removes `key` from this cache and from the caches of all other peers.
     ///
-    /// Nothing happens until it is awaited, or ended otherwise: see [`Invalidate`].
+    /// Call this after changing the source. Loads and writes of the key that are in flight, on any
+    /// peer, do not store their values. To cache the new value immediately, use
+    /// [`begin_write`](Self::begin_write) instead.
+    ///
+    /// Await the returned builder to learn whether the invalidation was queued. See [`Invalidate`]
+    /// for options, errors and ways to wait for other peers.
+    #[doc(alias("remove", "delete", "evict"))]
     pub fn invalidate<K: AsRef<[u8]>>(&self, key: K) -> Invalidate<'_, K> {
         Invalidate::key(self.target(), key)
     }
 
-    /// As [`invalidate`](Self::invalidate), for several keys.
+    /// Removes several keys on all peers. See [`invalidate`](Self::invalidate).
     pub fn invalidate_keys<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -164,78 +252,101 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         Invalidate::keys(self.target(), keys.into_iter().collect())
     }
 
-    /// As [`invalidate`](Self::invalidate), for every value of the namespace.
+    /// Removes every entry of this namespace on all peers. See [`invalidate`](Self::invalidate).
+    #[doc(alias("clear", "flush"))]
     pub fn invalidate_all(&self) -> Invalidate<'_> {
         Invalidate::all(self.target())
     }
 
-    /// As [`invalidate`](Self::invalidate), for every value that was stored with this tag, of 1 to 256
-    /// bytes: see [`EntryOptions::tag`](crate::EntryOptions::tag). Loads that end up with it are not stored.
-    /// Takes a microsecond on each peer, however many values there are; their memory comes back in the
-    /// background.
+    /// Removes every entry that has `tag`, on all peers.
+    ///
+    /// A tag is 1 to 256 bytes long and is attached with
+    /// [`EntryOptions::tag`](crate::EntryOptions::tag). In-flight loads whose result has the tag
+    /// are not stored. The cost does not depend on the number of matching entries: they become
+    /// misses immediately, and a background sweep reclaims their memory.
+    ///
+    /// See also [`invalidate`](Self::invalidate).
     pub fn invalidate_tag<K: AsRef<[u8]>>(&self, tag: K) -> Invalidate<'_, K> {
         Invalidate::tag(self.target(), tag)
     }
 
-    /// As [`invalidate`](Self::invalidate), for every key that begins with `prefix`. Costs what
-    /// [`invalidate_tag`](Self::invalidate_tag) does.
+    /// Removes every entry whose key starts with `prefix`, on all peers.
+    ///
+    /// As with [`invalidate_tag`](Self::invalidate_tag), the cost does not depend on the number of
+    /// matching entries. See also [`invalidate`](Self::invalidate).
     pub fn invalidate_prefix<K: AsRef<[u8]>>(&self, prefix: K) -> Invalidate<'_, K> {
         Invalidate::prefix(self.target(), prefix)
     }
 
-    /// As [`invalidate`](Self::invalidate), for every key that `pattern` matches: `*` stands for any
-    /// bytes, also none, `?` for one byte, and a backslash makes the byte after it stand for itself. It
-    /// begins with a byte that stands for itself, and has 256 at most.
+    /// Removes every entry whose key matches the glob `pattern`, on all peers.
     ///
-    /// Until a sweep of some milliseconds has ended, look-ups compare with each pattern. Of more than 64
-    /// that come meanwhile, some are taken for the prefix that they begin with, and drop more than they name.
+    /// `*` matches zero or more bytes, `?` matches one byte, and a backslash escapes the next byte.
+    /// The pattern must start with a literal byte and be at most 256 bytes long.
+    ///
+    /// Lookups check each pending pattern until a background sweep has removed its entries. If more
+    /// than 64 patterns are pending, the excess ones are widened to their literal prefix, which can
+    /// remove entries that do not match. See also [`invalidate`](Self::invalidate).
+    #[doc(alias = "glob")]
     pub fn invalidate_pattern<K: AsRef<[u8]>>(&self, pattern: K) -> Invalidate<'_, K> {
         Invalidate::pattern(self.target(), pattern)
     }
 
-    /// The lease of this name, of 1 to 256 bytes: what is stored with
-    /// [`EntryOptions::lease`](crate::EntryOptions::lease) stays, on every peer, for as long as somebody keeps it
-    /// alive. See [`Lease`].
+    /// Returns a handle to the [`Lease`] called `name`, which must be 1 to 256 bytes long.
+    ///
+    /// Entries attached to the lease with [`EntryOptions::lease`](crate::EntryOptions::lease) are
+    /// removed on all peers when it expires or is revoked. This call does not grant the lease.
     pub fn lease(&self, name: impl AsRef<[u8]>) -> Lease<'_> {
         Lease::new(self.target(), name.as_ref())
     }
 
-    /// Reserves the right to store a value for `key` that is read from its source after this call.
+    /// Starts a manual load of `key`.
+    ///
+    /// Call this before reading the source, then pass the value to [`Reservation::fill`]. The value
+    /// is rejected if the key was invalidated in between.
     pub fn reserve(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
         Reservation::new(&self.shared, key.as_ref())
     }
 
-    /// As [`reserve`](Self::reserve), where the source is to say which keys there are.
+    /// Starts a manual load of keys that are not known in advance, such as the rows of a query.
+    ///
+    /// Call this before reading the source. See [`Reservations`] for an example.
     pub fn reserve_any(&self) -> Reservations<V> {
         Reservations::new(&self.shared)
     }
 
-    /// Entries that take memory now. What was invalidated by tag, by prefix or as a whole counts for
-    /// some milliseconds more, what expired for some seconds, until a sweep has found it.
+    /// Returns the number of entries that currently occupy memory.
+    ///
+    /// The count includes dead entries until a background sweep removes them. That takes
+    /// milliseconds after an invalidation by tag, by prefix or of the whole cache, and seconds
+    /// after expiry.
+    #[doc(alias = "entry_count")]
     #[must_use]
     pub fn len(&self) -> usize {
         self.shared.store.len()
     }
 
-    /// Whether no entry takes memory now; see [`len`](Self::len).
+    /// Returns `true` if no entries occupy memory. See [`len`](Self::len).
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.shared.store.is_empty()
     }
 
-    /// What the cache holds and has done.
+    /// Returns the cache's statistics, such as its size and its hit and miss counts.
     #[must_use]
     pub fn stats(&self) -> CacheStats {
         self.shared.store.stats()
     }
 
-    /// Has figures of whoever builds on this cache shown with the cache's own, in [`Mesh::metrics`](crate::Mesh::metrics),
-    /// instead of those of the last call.
+    /// Registers a callback that reports custom metrics for this cache.
+    ///
+    /// The metrics appear with the cache's own in [`Mesh::metrics`](crate::Mesh::metrics). This is
+    /// meant for libraries that build on a cache. Each call replaces the previous callback.
+    #[doc(alias = "register_metrics")]
     pub fn show_figures(&self, figures: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {
         self.shared.figures.store(Some(Arc::new(Box::new(figures))));
     }
 
-    /// The namespace's name.
+    /// Returns the name of the cache's namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.shared.space.name.as_str()

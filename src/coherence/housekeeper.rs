@@ -1,11 +1,10 @@
-//! The thread that keeps the caches' house: sweeps, and memory that can be freed.
+//! The background thread that sweeps dead entries and reclaims cache memory.
 //!
-//! In: the caches of one process, by way of the registry. Out: nothing but effects on them. It
-//! sleeps for a second while there is nothing to do, and is woken when something has been made dead.
-//! It ends with the registry, once nothing that its caches removed waits for readers.
+//! It sleeps for a second when idle, and is woken when an invalidation leaves entries to sweep. It
+//! exits after the registry is dropped and no removed entry is still waiting for readers.
 //!
-//! Nothing that a caller sees depends on it but how much memory is taken. Should it be gone, whoever
-//! wakes it starts it anew.
+//! Only memory use depends on this thread, not correctness. If it has exited, the next wake-up
+//! restarts it.
 
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -51,7 +50,7 @@ impl Housekeeper {
         if let Err(error) = woken
             && !was_refused
         {
-            log::warn!(%error, "no thread for the caches' housekeeping: asking again");
+            log::warn!(%error, "failed to start the cache housekeeping thread; will retry");
         }
     }
 
@@ -94,8 +93,8 @@ fn work(registry: &Weak<Registry>) {
         }
         if fences_lost() {
             log::warn!(
-                "the system no longer lets this process fence its threads (membarrier): reads take \
-                 some nanoseconds more"
+                "the membarrier system call is no longer permitted; falling back to memory fences, \
+                 which make cache reads slightly slower"
             );
         }
         // Perhaps the last: then there is nothing left to do.

@@ -1,7 +1,7 @@
-//! Leases: values that stay for as long as somebody keeps alive what they hang on.
+//! Leases: named, renewable deadlines that expire the entries attached to them.
 //!
-//! In: a lease's name, and what its keeper says of it. Out: its end, set here, and a record that sets it on
-//! every other peer. When it ends is decided by each peer alone, with its own clock (`lease` in the cache).
+//! A grant, renewal or revocation updates the local deadline and publishes a record that updates it
+//! on the other peers. Each peer detects expiry with its own clock (see `lease` in `weft-cache`).
 
 use std::fmt;
 use std::time::Duration;
@@ -21,8 +21,16 @@ use weft_cache::{LEASES_MAX, LeaseRefused};
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const _: () = assert!(LIFETIME_MAX.as_millis() <= u32::MAX as u128);
 
-/// A lease of a namespace, by its name: what values hang on that are to go, on every peer, when somebody is
-/// gone. Made by [`Cache::lease`](crate::Cache::lease) and [`Mesh::lease`](crate::Mesh::lease).
+/// A handle to a named, renewable deadline that cache entries can be attached to.
+///
+/// When the lease expires or is revoked, all peers remove the attached entries. Use a lease for
+/// data that must disappear with its owner, such as everything cached for a login session. A lease
+/// has no exclusive holder and is not a lock: any peer can grant, renew or revoke it.
+///
+/// Returned by [`Cache::lease`](crate::Cache::lease) and [`Mesh::lease`](crate::Mesh::lease). Lease
+/// names are scoped to a namespace.
+///
+/// # Examples
 ///
 /// ```
 /// # use std::time::Duration;
@@ -31,30 +39,42 @@ const _: () = assert!(LIFETIME_MAX.as_millis() <= u32::MAX as u128);
 /// let sessions = mesh.cache::<u32>("sessions")?;
 /// let login = sessions.lease("login:42");
 /// login.grant(Duration::from_secs(30)).await?;
-/// // On any peer, and as many values as you like:
+/// // Attach any number of entries, on any peer.
 /// let options = weft::EntryOptions::new().lease("login:42");
 /// assert!(sessions.reserve("42").fill_with_options(7, &options));
-/// login.keep_alive().await?; // every ten seconds; from any peer, too
-/// login.revoke().await?; // or nothing more: then it ends by itself
+/// login.keep_alive().await?; // Repeat every ten seconds, from any peer.
+/// login.revoke().await?; // Or stop renewing and let the lease expire.
 /// assert_eq!(sessions.get("42"), None);
 /// # Ok(()) }
 /// ```
 ///
-/// **What holds.** No peer returns what hangs on a lease once its lifetime has passed since the last grant or
-/// keep-alive arrived there, nor after a [`revoke`](Self::revoke) has arrived. What a record needs to arrive
-/// comes on top: milliseconds in a mesh that is well, as long as repair takes where packets are lost, and where
-/// a process was stopped, until it goes on. Nobody decides on the end, and nothing is sent: each peer looks at its own
-/// clock. What has gone with a lease does not come back when one of this name is granted again.
+/// # Guarantees
 ///
-/// Lifetimes are in true time. Since a host's clock may be slewed by up to a tenth, a ninth of each is kept as
-/// a margin, and values go as much earlier. So keep a lease alive every third of its lifetime, and one call
-/// may get lost or come late. Nothing here does so for you: a lease says that its keeper lives.
+/// A peer never returns an attached entry after it has received a [`revoke`](Self::revoke), or once
+/// the lifetime has passed since it received the last grant or renewal. Delivery time therefore
+/// adds to the lifetime. It is short on a healthy network, but includes repair after packet loss
+/// and any time for which the receiving process was paused.
 ///
-/// A peer knows the leases whose grants or keep-alives it has heard: one that joins, or that had to flush the
-/// namespace, knows them with the next. Until then [`keep_alive`](Self::keep_alive) fails there.
-/// Where a lease is not alive, nothing that is to hang on it is stored, and the caller has its value all the same.
-/// 65,536 leases can be alive in a cache; what goes beyond is refused by [`grant`](Self::grant), counted on the
-/// other peers, and not known there.
+/// Expiry needs no coordinator or message, because each peer uses its own clock. Granting the same
+/// name again does not bring back removed entries.
+///
+/// # Renewal
+///
+/// Weft never renews a lease automatically, because a renewal is the evidence that its owner is
+/// alive. Call [`keep_alive`](Self::keep_alive) every third of the lifetime, so that one renewal
+/// can be lost or late.
+///
+/// Lifetimes are in real time. Because a host's clock can be slewed by up to 10%, entries expire
+/// one ninth of the lifetime early as a safety margin.
+///
+/// # Limitations
+///
+/// A peer knows only the leases whose grant or renewal it has received. After joining, or after
+/// flushing the namespace, it learns of a lease at the next renewal. Until then `keep_alive` fails
+/// on that peer, and values attached to the lease are returned to the caller but not stored.
+///
+/// A cache can have 65,536 active leases. Beyond that, a local [`grant`](Self::grant) fails, and a
+/// grant from another peer is ignored and counted in `weft_cache_leases_refused_total`.
 #[derive(Clone)]
 pub struct Lease<'a> {
     target: Target<'a>,
@@ -74,21 +94,29 @@ impl<'a> Lease<'a> {
         Self { target, name: name.into() }
     }
 
-    /// Begins it, for 1 ms to 30 days from now. One that is alive stays so, for this long at least.
+    /// Grants the lease for `lifetime`, which must be between 1 ms and 30 days.
+    ///
+    /// If the lease is already active, it stays active for at least `lifetime` from now.
     pub fn grant(&self, lifetime: Duration) -> LeaseCall<'a> {
         self.call(Change::Grant(lifetime))
     }
 
-    /// Keeps it alive for the lifetime that it was last granted, from now on. Fails with
-    /// [`PublishError::NoLease`] when it is over, or this process has no cache of the namespace: then
-    /// [`grant`](Self::grant) it.
+    /// Renews the lease for its most recently granted lifetime, counted from now.
+    ///
+    /// # Errors
+    ///
+    /// The call fails with [`PublishError::NoLease`] if the lease has ended, is unknown to this
+    /// peer, or this process has no cache for the namespace. Use [`grant`](Self::grant) instead.
+    #[doc(alias = "renew")]
     pub fn keep_alive(&self) -> LeaseCall<'a> {
         self.call(Change::KeepAlive)
     }
 
-    /// Ends it: drops what hangs on it, here and on every other peer, as
-    /// [`invalidate_tag`](crate::Cache::invalidate_tag) does. Loads that are under way will not hang on it.
-    /// A keep-alive that is under way elsewhere may begin it anew, with nothing on it, for one lifetime.
+    /// Ends the lease and removes its entries on all peers.
+    ///
+    /// As with [`invalidate_tag`](crate::Cache::invalidate_tag), in-flight loads that use the lease
+    /// are not stored. A concurrent renewal from another peer may restart the lease for one
+    /// lifetime, but without the removed entries.
     pub fn revoke(&self) -> LeaseCall<'a> {
         self.call(Change::Revoke)
     }
@@ -105,20 +133,24 @@ impl fmt::Debug for Lease<'_> {
     }
 }
 
-/// What is to be said of a [`Lease`], here and on every other peer. It waits for room in the publish queue
-/// in one of these ways:
+/// A pending grant, renewal or revocation of a [`Lease`].
 ///
-/// | | |
+/// Completing the call applies it locally and queues it for the other peers. Choose what happens if
+/// the publish queue is full:
+///
+/// | Call | If the queue is full |
 /// | --- | --- |
-/// | `.await` | blocks no thread; needs no runtime of a certain kind |
-/// | [`.try_now()`](Self::try_now) | refuses instead of waiting |
-/// | [`.blocking()`](Self::blocking) | blocks the thread: for code outside a runtime |
+/// | `.await` | Waits asynchronously, on any executor. |
+/// | [`.try_now()`](Self::try_now) | Fails with [`PublishError::Backpressure`]. |
+/// | [`.blocking()`](Self::blocking) | Blocks the thread. For synchronous code. |
 ///
 /// # Errors
-/// All ways fail with [`PublishError::TagLength`] unless the name has 1 to 256 bytes, with
-/// [`PublishError::Lifetime`], [`PublishError::NoLease`], [`PublishError::TooManyLeases`] or
-/// [`PublishError::Namespace`], and with [`PublishError::Closed`] when the mesh was left. Nothing was changed then.
-#[must_use = "nothing is said until it is awaited, or ended by `try_now` or `blocking`"]
+///
+/// All three fail with [`PublishError::TagLength`] if the name is not 1 to 256 bytes long. They can
+/// also fail with [`PublishError::Lifetime`], [`PublishError::NoLease`],
+/// [`PublishError::TooManyLeases`], [`PublishError::Namespace`] or [`PublishError::Closed`]. A
+/// failed call has no effect.
+#[must_use = "the lease is unchanged until you `.await` this or call `try_now` or `blocking`"]
 pub struct LeaseCall<'a> {
     target: Target<'a>,
     name: Box<[u8]>,
@@ -126,18 +158,22 @@ pub struct LeaseCall<'a> {
 }
 
 impl LeaseCall<'_> {
-    /// Never waits.
+    /// Applies and publishes the change without waiting.
     ///
     /// # Errors
-    /// See [`LeaseCall`]; also [`PublishError::Backpressure`] while the publish queue is full.
+    ///
+    /// Returns [`PublishError::Backpressure`] if the publish queue is full. See [`LeaseCall`] for
+    /// the other errors.
     pub fn try_now(mut self) -> Result<(), PublishError> {
         self.attempt(Portion::Whole)
     }
 
-    /// Waits while the publish queue is full, and blocks the thread meanwhile. Not for asynchronous
-    /// code: it would hold up everything that runs on this thread.
+    /// Applies and publishes the change, blocking the thread while the publish queue is full.
+    ///
+    /// Do not call this from async code: it stalls every task on the thread.
     ///
     /// # Errors
+    ///
     /// See [`LeaseCall`].
     pub fn blocking(self) -> Result<(), PublishError> {
         self.block()

@@ -1,4 +1,4 @@
-//! Reading through a cache: what is not here is loaded, once for all who ask.
+//! Read-through loading with single-flight deduplication of concurrent misses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,12 @@ use weft_cache::flight::{self, Flights, LoadFailure, Loads};
 use weft_cache::{EntryMeta, Store, Ticket};
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// The value of `key`, loaded if it is not here. One load of a key runs at a time, and callers
-    /// who come meanwhile share its value, or its error.
+    /// Returns the cached value for `key`, or calls `loader` and caches its result.
+    ///
+    /// Concurrent calls for one key share a single load and receive its value or its error
+    /// (single-flight). Loads affect only the local cache and are never published.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -28,28 +32,42 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// # Ok(()) }
     /// ```
     ///
-    /// **Who runs the loader.** The callers that wait: they poll the load, on their threads and
-    /// in their runtimes, and nothing is spawned. That is why the loader owns what it uses. A caller
-    /// that gives up ends nothing while another waits, and one that does not poll its future holds
-    /// nobody up; with the last caller the load is dropped.
+    /// # Execution and cancellation
     ///
-    /// **What is stored.** The value, unless an invalidation overtook the load: then those who waited
-    /// have it, it is not stored, and callers who come after the invalidation start another load. The
-    /// same with [`max_staleness`](super::CacheBuilder::max_staleness): nobody joins a load that may
-    /// have read what is too old for them. What is heavier than the whole cache may be is returned and
-    /// never stored. Loads are never published. To store with tags or a time to live of its own, see
-    /// [`reserve`](Self::reserve).
+    /// No task is spawned. The waiting callers poll the load, on their own threads and runtimes. It
+    /// can outlive the caller that started it, so the loader must own its data: clone what it needs
+    /// and use `async move`. A caller that is cancelled or stops polling does not hold up the
+    /// others. The load is dropped when its last caller is.
     ///
-    /// **Errors are not stored.** A caller that comes after a load has failed starts another. Callers whose
-    /// loaders fail with different types of error don't share a load.
+    /// # What is cached
     ///
-    /// **Loaders may load**, other keys and from other caches. One that waits for its own key, or for a
-    /// load that waits for it, gets [`LoadError::Recursive`]. This is not noticed where it asks in a
-    /// task or on a thread of its own: then they wait for each other until their callers give up.
+    /// - If the key is invalidated during the load, the callers already waiting receive the value,
+    ///   but it is not stored. Later callers start a new load.
+    /// - With [`max_staleness`](super::CacheBuilder::max_staleness), a caller does not join a load
+    ///   whose result could be too stale for it.
+    /// - A value that alone exceeds the cache's maximum weight is returned but not stored.
+    /// - Errors are not cached. The next caller starts a new load.
+    ///
+    /// Callers whose loaders have different error types do not share a load. To set tags or a time
+    /// to live, use [`get_or_load_with`](Self::get_or_load_with) or [`reserve`](Self::reserve).
+    ///
+    /// # Nested loads
+    ///
+    /// A loader may load other keys, from this cache or others. If it waits for its own key,
+    /// directly or through other loads, it gets [`LoadError::Recursive`]. A cycle that passes
+    /// through a separate task or thread is not detected, and deadlocks until the callers give up.
     ///
     /// # Errors
-    /// [`LoadError`]: the key is too long, or the load failed. It says how `?` takes it on, also from a
-    /// loader that fails with `anyhow::Error`.
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics. For
+    /// loaders that return `anyhow::Error`, see [`LoadError::into_error`].
+    #[doc(alias(
+        "get_with",
+        "try_get_with",
+        "get_or_insert_with",
+        "read_through",
+        "single_flight"
+    ))]
     pub async fn get_or_load<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
     where
         K: AsRef<[u8]>,
@@ -69,8 +87,13 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// As [`get_or_load`](Self::get_or_load), for a loader that has more to say than a value: for how long it is kept, its tags, that it
-    /// is not to be stored, or that the one that was here before is still good.
+    /// Like [`get_or_load`](Self::get_or_load), but lets the loader control how its value is
+    /// cached.
+    ///
+    /// The loader receives a [`Load`] and returns an [`Answer`], which can set a time to live and
+    /// tags, skip caching, or confirm that the previous value is still valid.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use std::time::Duration;
@@ -88,7 +111,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// ```
     ///
     /// # Errors
-    /// [`LoadError`].
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics.
     pub async fn get_or_load_with<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
     where
         K: AsRef<[u8]>,
@@ -152,37 +176,46 @@ impl Default for Kept {
     }
 }
 
-/// A value, and whether it is known to be out of date.
+/// A value returned by a read that accepts stale values, and whether it is stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loaded<V> {
-    /// The value.
+    /// The cached or loaded value.
     pub value: V,
-    /// Why it is not the newest one, if it is known to be out of date: invalidated
-    /// [softly](crate::Invalidate::soft), or past its end, but within its [grace](super::CacheBuilder::grace).
+    /// The reason why a stale value was returned, or `None` if it is not known to be stale.
+    ///
+    /// A stale value was [softly invalidated](crate::Invalidate::soft), or has expired and is
+    /// within its [grace period](super::CacheBuilder::grace).
     pub stale: Option<Stale>,
 }
 
-/// Why somebody has a stale value.
+/// The reason why a read returned a stale value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stale {
-    /// Another caller is loading the new one.
+    /// Another caller is loading the new value.
     Loading,
-    /// The source takes its time.
+    /// The load is taking longer than the soft timeout.
     SourceSlow,
-    /// The source has failed.
+    /// Loading from the source failed.
     SourceFailed,
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// As [`get_or_load`](Self::get_or_load), but nobody waits who can have a stale value: while one caller
-    /// loads what was invalidated softly, all others get the old value, marked. Only in a cache that
-    /// [keeps such values](super::CacheBuilder::stale_while_revalidate), and no longer than their time to live.
+    /// Like [`get_or_load`](Self::get_or_load), but returns a stale value instead of waiting for
+    /// another caller's load (stale-while-revalidate).
     ///
-    /// The one that loads waits for its load, and has its error if it fails; then the next caller tries. Only
-    /// that one drives the load: while it holds its future and does not poll it, the others have the old value.
-    /// What it loads has no tags, whatever the stale value had.
+    /// After a [soft invalidation](crate::Invalidate::soft), the first caller reloads the key and
+    /// waits for the result. Concurrent callers get the old value, marked as stale, until its
+    /// time to live ends. This requires
+    /// [`stale_while_revalidate`](super::CacheBuilder::stale_while_revalidate). Expired values
+    /// within their [grace period](super::CacheBuilder::grace) are served in the same way.
+    ///
+    /// If the load fails, the first caller gets the error and the next caller retries. Only the
+    /// first caller drives the load: if it stops polling its future, the others keep getting the
+    /// old value. The reloaded entry has no tags, even if the stale entry had some.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -191,13 +224,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// let pages = mesh.cache_builder::<String>("pages").stale_while_revalidate(true).build()?;
     /// pages.get_or_load_stale("/", render).await?;
     /// pages.invalidate_all().soft().await?;
-    /// let page = pages.get_or_load_stale("/", render).await?; // the first to ask loads it
+    /// let page = pages.get_or_load_stale("/", render).await?; // The first caller reloads.
     /// assert_eq!(page.stale, None);
     /// # Ok(()) }
     /// ```
     ///
     /// # Errors
-    /// [`LoadError`].
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics.
     pub async fn get_or_load_stale<K, F, L, E>(
         &self,
         key: K,

@@ -1,7 +1,6 @@
-//! Messages: bytes for those who watch a key, on every peer. No cache holds them.
+//! Publish/subscribe messages, delivered to the watchers of a key and never cached.
 //!
-//! In: a key and what is said of it. Out: one record in the publish queue, which takes the way of all records:
-//! it is logged, repaired and relayed.
+//! A message is an ordinary record, so it is logged, repaired and relayed like an invalidation.
 
 use std::fmt;
 
@@ -18,8 +17,12 @@ use super::registry::Registry;
 /// A key and a message together: what one record carries, less the length of the key.
 const MESSAGE_BYTES_MAX: usize = KEY_BYTES_MAX - size_of::<u16>();
 
-/// Publishes a message. Made by [`Mesh::publish`](crate::Mesh::publish). Ended by `.await`, which waits while
-/// the publish queue is full, by [`try_now`](Self::try_now) or by [`blocking`](Self::blocking).
+/// A pending message to the watchers of a key, returned by [`Mesh::publish`](crate::Mesh::publish).
+///
+/// Send it with `.await`, which waits while the publish queue is full, or with
+/// [`try_now`](Self::try_now) or [`blocking`](Self::blocking).
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -29,10 +32,11 @@ const MESSAGE_BYTES_MAX: usize = KEY_BYTES_MAX - size_of::<u16>();
 /// ```
 ///
 /// # Errors
-/// All ways fail with [`PublishError::MessageTooLong`] when key and message exceed 65,534 bytes together, with
-/// [`PublishError::Namespace`], and with [`PublishError::Closed`] when the mesh was left. Nothing was published
-/// then.
-#[must_use = "nothing is published until it is awaited, or ended by `try_now` or `blocking`"]
+///
+/// Sending fails with [`PublishError::MessageTooLong`] if the key and the message exceed 65,534
+/// bytes in total. It can also fail with [`PublishError::Namespace`] or [`PublishError::Closed`].
+/// Nothing is published after an error.
+#[must_use = "the message is not sent until you `.await` this or call `try_now` or `blocking`"]
 pub struct Message<'a> {
     publisher: &'a Publisher,
     /// Or why there is none.
@@ -57,17 +61,22 @@ impl<'a> Message<'a> {
         Self { publisher, record }
     }
 
-    /// Never waits.
+    /// Publishes the message without waiting.
     ///
     /// # Errors
-    /// See [`Message`]; also [`PublishError::Backpressure`] while the publish queue is full.
+    ///
+    /// Returns [`PublishError::Backpressure`] if the publish queue is full. See [`Message`] for the
+    /// other errors.
     pub fn try_now(mut self) -> Result<(), PublishError> {
         self.attempt(Portion::Whole)
     }
 
-    /// Waits while the publish queue is full, and blocks the thread meanwhile. Not for asynchronous code.
+    /// Publishes the message, blocking the thread while the publish queue is full.
+    ///
+    /// Do not call this from async code: it stalls every task on the thread.
     ///
     /// # Errors
+    ///
     /// See [`Message`].
     pub fn blocking(self) -> Result<(), PublishError> {
         self.block()

@@ -1,6 +1,6 @@
-//! Records of another region, published here as they came.
+//! Republishes records imported from another region.
 //!
-//! In: records as the queue has them. Out: the caches here without what they drop, and the same records in the queue.
+//! Each record is applied to the local caches and then queued, unchanged, for this region's peers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

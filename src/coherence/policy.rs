@@ -1,7 +1,7 @@
-//! Policies: how the values of some keys of a cache are kept and loaded, by patterns of keys.
+//! Per-key policies: overrides of a cache's settings, selected by glob pattern.
 //!
-//! In: patterns with what holds for their keys, plain data. Out: the policy of a key, for who stores, writes or loads
-//! it. The cache's own settings hold for all other keys, and for whatever a policy does not say.
+//! The most specific matching pattern wins. The cache's own settings apply to all other keys, and
+//! to any setting that the policy leaves unset.
 
 use std::mem;
 use std::sync::atomic::AtomicBool;
@@ -18,10 +18,13 @@ use super::handle::{Cache, Shared};
 /// Patterns that one cache can have policies for.
 pub(super) const POLICIES_MAX: usize = 255;
 
-/// How the values of some keys are kept and loaded: see [`CacheBuilder::policy`](crate::CacheBuilder::policy). What it
-/// does not say is as the cache's settings have it, which the methods of the same names set.
+/// Overrides of a cache's settings for the keys that match a pattern.
+///
+/// Install a policy with [`CacheBuilder::policy`](crate::CacheBuilder::policy) or
+/// [`Cache::set_policies`]. Anything that it leaves unset is taken from the cache's setting of the
+/// same name.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[must_use = "it is to be given to a cache"]
+#[must_use = "a policy has no effect unless it is passed to a cache"]
 pub struct Policy {
     ttl: Option<Duration>,
     growth: Option<(f32, Duration)>,
@@ -35,7 +38,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// As the cache's settings say.
+    /// Creates a policy that overrides nothing.
     pub const fn new() -> Self {
         Self {
             ttl: None,
@@ -50,58 +53,63 @@ impl Policy {
         }
     }
 
-    /// See [`CacheBuilder::time_to_live`](crate::CacheBuilder::time_to_live).
+    /// Overrides [`CacheBuilder::time_to_live`](crate::CacheBuilder::time_to_live).
     pub const fn time_to_live(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// See [`CacheBuilder::time_to_live_grows`](crate::CacheBuilder::time_to_live_grows).
+    /// Overrides [`CacheBuilder::time_to_live_grows`](crate::CacheBuilder::time_to_live_grows).
     pub const fn time_to_live_grows(mut self, factor: f32, max: Duration) -> Self {
         self.growth = Some((factor, max));
         self
     }
 
-    /// See [`CacheBuilder::time_to_idle`](crate::CacheBuilder::time_to_idle).
+    /// Overrides [`CacheBuilder::time_to_idle`](crate::CacheBuilder::time_to_idle).
     pub const fn time_to_idle(mut self, idle: Duration) -> Self {
         self.idle = Some(idle);
         self
     }
 
-    /// See [`CacheBuilder::jitter`](crate::CacheBuilder::jitter).
+    /// Overrides [`CacheBuilder::jitter`](crate::CacheBuilder::jitter).
     pub const fn jitter(mut self, part: f32) -> Self {
         self.jitter = Some(part);
         self
     }
 
-    /// See [`CacheBuilder::grace`](crate::CacheBuilder::grace); none with [`Duration::ZERO`].
+    /// Overrides [`CacheBuilder::grace`](crate::CacheBuilder::grace).
+    ///
+    /// [`Duration::ZERO`] disables the grace period for these keys.
     pub const fn grace(mut self, grace: Duration) -> Self {
         self.grace = Some(grace);
         self
     }
 
-    /// See [`LoadingBuilder::refresh_ahead`](crate::LoadingBuilder::refresh_ahead).
+    /// Overrides [`LoadingBuilder::refresh_ahead`](crate::LoadingBuilder::refresh_ahead).
     pub const fn refresh_ahead(mut self, part: f32) -> Self {
         self.refresh_ahead = Some(part);
         self
     }
 
-    /// See [`LoadingBuilder::soft_timeout`](crate::LoadingBuilder::soft_timeout). Keys that are fetched together have that
-    /// of the cache.
+    /// Overrides [`LoadingBuilder::soft_timeout`](crate::LoadingBuilder::soft_timeout).
+    ///
+    /// Fetches of several keys at once always use the cache's soft timeout.
     pub const fn soft_timeout(mut self, timeout: Duration) -> Self {
         self.soft_timeout = Some(timeout);
         self
     }
 
-    /// See [`LoadingBuilder::retry_after`](crate::LoadingBuilder::retry_after).
+    /// Overrides [`LoadingBuilder::retry_after`](crate::LoadingBuilder::retry_after).
     pub const fn retry_after(mut self, time: Duration) -> Self {
         self.retry_after = Some(time);
         self
     }
 
-    /// Keeps writes and invalidations of single keys to this process: nothing is published. What other peers publish
-    /// of these keys is applied all the same, and so are tags, prefixes and patterns everywhere. Groups of keys are
-    /// always published, and so is an invalidation that names peers or waits for them.
+    /// Stops single-key writes and invalidations of these keys from being published to other peers.
+    ///
+    /// Other peers' invalidations still apply to these keys. Group writes, invalidations by tag,
+    /// prefix or pattern, and invalidations that have targets or wait for acknowledgements are
+    /// always published.
     pub const fn local(mut self) -> Self {
         self.is_local = true;
         self
@@ -111,9 +119,9 @@ impl Policy {
         let is_part = |part: Option<f32>| part.is_none_or(|part| (0.0..=1.0).contains(&part));
         let grows = self.growth.is_none_or(|(factor, _)| factor > 1.0 && factor.is_finite());
         let what = match () {
-            () if !is_part(self.jitter) => "jitter: 0 to 1",
-            () if !is_part(self.refresh_ahead) => "refresh_ahead: 0 to 1",
-            () if !grows => "time_to_live_grows: a factor above 1",
+            () if !is_part(self.jitter) => "jitter must be between 0 and 1",
+            () if !is_part(self.refresh_ahead) => "refresh_ahead must be between 0 and 1",
+            () if !grows => "the time_to_live_grows factor must be finite and greater than 1",
             () => return Ok(()),
         };
         Err(PolicyError::OutOfRange { pattern: String::from_utf8_lossy(pattern).into(), what })
@@ -125,42 +133,43 @@ impl Policy {
     }
 }
 
-/// Policies can't be used. Nothing was changed.
+/// An error returned when a set of policies is invalid. No policy was changed.
 #[derive(Clone, Debug, PartialEq, Error)]
 #[non_exhaustive]
 pub enum PolicyError {
-    /// Its pattern is none.
-    #[error("the policy for {pattern:?} has no keys: {error}")]
+    /// A pattern is invalid.
+    #[error("invalid policy pattern {pattern:?}: {error}")]
     Pattern {
-        /// The pattern.
+        /// The invalid pattern.
         pattern: String,
-        /// What is wrong with it.
+        /// The reason why it is invalid.
         error: InvalidPattern,
     },
-    /// Two policies have one pattern.
-    #[error("{pattern:?} has two policies")]
+    /// Two policies have the same pattern.
+    #[error("duplicate policy for pattern {pattern:?}; merge the policies into one")]
     Twice {
-        /// The pattern.
+        /// The duplicated pattern.
         pattern: String,
     },
-    /// There are more than there can be.
-    #[error("{policies} policies are too many: at most 255")]
+    /// There are more than 255 policies.
+    #[error("too many policies: {policies}, the limit is 255")]
     TooMany {
-        /// How many there are.
+        /// The number of policies given.
         policies: usize,
     },
-    /// It says something that can't be.
-    #[error("the policy for {pattern:?} is out of range in {what}")]
+    /// A setting is outside its valid range.
+    #[error("invalid policy for {pattern:?}: {what}")]
     OutOfRange {
-        /// Its pattern.
+        /// The policy's pattern.
         pattern: String,
-        /// What it says, and what it may say.
+        /// A description of the setting and its valid range.
         what: &'static str,
     },
-    /// A cache that bounds how stale a value may be can't show any that is known to be.
-    #[error("the policy for {pattern:?} has a grace, which max_staleness excludes")]
+    /// A policy sets a grace period, but the cache has a
+    /// [`max_staleness`](crate::CacheBuilder::max_staleness) and so cannot serve stale values.
+    #[error("invalid policy for {pattern:?}: grace cannot be combined with max_staleness")]
     StaleAndBounded {
-        /// Its pattern.
+        /// The policy's pattern.
         pattern: String,
     },
 }
@@ -277,12 +286,15 @@ impl Rules {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Gives the cache other policies, instead of all that it has: see [`CacheBuilder::policy`](crate::CacheBuilder::policy).
-    /// It holds for what is stored from then on. Grace, growth and refreshes of a pattern that has a policy before and after
-    /// hold at once, also for values that are here.
+    /// Replaces all of the cache's policies.
+    ///
+    /// The new policies apply to entries stored from now on. If a pattern has a policy both before
+    /// and after the call, its grace period, time-to-live growth and refresh-ahead also apply to
+    /// existing entries. See [`CacheBuilder::policy`](crate::CacheBuilder::policy).
     ///
     /// # Errors
-    /// [`PolicyError`].
+    ///
+    /// Returns a [`PolicyError`] if the policies are invalid. The old policies stay in effect.
     pub fn set_policies<K: AsRef<[u8]>>(
         &self,
         policies: impl IntoIterator<Item = (K, Policy)>,

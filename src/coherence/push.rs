@@ -1,8 +1,7 @@
-//! Values that travel with their change, to caches that have an older one.
+//! Pushed values (write-update): invalidations that carry the new value and its source version.
 //!
-//! In: values as they are written here, and records of other peers. Out: records with a value, and the value in the
-//! place of the older one. What a value is in bytes the application's codec says: as a value is written, on the
-//! thread that writes, and as one arrives, on a thread for that.
+//! A receiving cache replaces an older version of the key. The application's codec encodes on the
+//! writing thread and decodes on a dedicated thread, never on the event loop.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -19,17 +18,21 @@ use super::held::Codec;
 const WAITING_BYTES_MAX: usize = 16 << 20;
 const WAITING_COST: usize = 256;
 
-/// A value, and the version that it has at its source, for caches that [push](crate::CacheBuilder::push).
+/// A value with its version at the source, for caches that [push](crate::CacheBuilder::push)
+/// values.
+///
+/// Dereferences to the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versioned<V> {
-    /// Greater with each change of the key: a row's version, a log position, or when it was changed.
+    /// A number that increases with every change of the key, such as a row version, a log position
+    /// or a modification time.
     pub version: u64,
-    /// The value.
+    /// The cached value.
     pub value: V,
 }
 
 impl<V> Versioned<V> {
-    /// Both.
+    /// Creates a value with the given source version.
     pub const fn new(version: u64, value: V) -> Self {
         Self { version, value }
     }

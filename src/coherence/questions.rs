@@ -1,9 +1,9 @@
-//! Questions that peers ask one another about a namespace, and their answers: bytes of some length, in packets that may get
-//! lost.
+//! Request/response RPC between peers, over unreliable packets.
 //!
-//! In: questions and answers of this process's threads, and what other peers say. Out: packets for members, questions for the
-//! cache that they are about, answers for who asked. Whoever waits asks now and then whether the other one is still at it, and is
-//! told when that says nothing any more. The driver of a node calls it once a turn, with the tokens.
+//! A request concerns one namespace and is dispatched to its cache. Requests and responses are
+//! fragmented to fit packets. The requester periodically polls the responder, and the request fails
+//! if the responder goes silent. The node's driver calls this service once per iteration, together
+//! with the token service.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,14 +1,14 @@
-//! The namespaces of one mesh in this process: their numbers, and the caches that hold them.
+//! The registry of a mesh's namespaces and caches in this process.
 //!
-//! In: names, from applications that make caches or publish without one, and from other peers'
-//! records. Out: the [`Space`] to publish under, and the cache, if there is one, as something that
-//! invalidations can be applied to.
+//! It resolves a namespace name, from the application or from a peer's record, to the [`Space`] to
+//! publish under and to the type-erased cache, if any, that invalidations apply to.
 //!
-//! Only caches take a place here, held weakly: it returns with their last handle. Records on their
-//! way carry their namespace's name, so nothing has to be remembered for them.
+//! Only caches occupy a slot. They are held weakly, so the slot is freed with the last handle.
+//! In-flight records carry their namespace's name and need no state here.
 //!
-//! One lock for readers and writers; writers come only with caches that are made or dropped. Nothing
-//! foreign runs under it, and no cache is dropped under it, since a cache's drop takes it.
+//! One read-write lock protects the registry, and is write-locked only to create or drop a cache.
+//! No application code runs under it. No cache is dropped under it, because dropping a cache takes
+//! the lock.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -390,8 +390,8 @@ impl Registry {
         let mut warnings = Vec::new();
         if !self.token_requests.is_here() {
             warnings.push(
-                "this is a fork of the process that joined the mesh: it can publish nothing, and \
-                 nobody tells its caches what others write"
+                "this is a fork of the process that joined the mesh: it cannot publish, and its \
+                 caches receive no invalidations; start the mesh after forking"
                     .to_owned(),
             );
         }
@@ -400,22 +400,23 @@ impl Registry {
         if refused || late >= LATE_WARNED {
             let why = if refused { ", since the system has no thread for it" } else { "" };
             warnings.push(format!(
-                "the caches' housekeeping is {} s late{why}: memory of what expired or was invalidated \
-                 does not come back",
+                "cache housekeeping is {} s late{why}: the memory of expired and invalidated \
+                 entries is not being reclaimed",
                 late.as_secs()
             ));
         }
         let drops = drops_state();
         if drops.refused {
             warnings.push(
-                "the system has no thread to drop removed values: their memory does not come back"
+                "the system has no thread to drop removed values, so their memory is not being \
+                 reclaimed; check the process's thread limit"
                     .to_owned(),
             );
         }
         if drops.busy >= LATE_WARNED {
             warnings.push(format!(
-                "removed values have been being dropped for {} s: their Drop blocks, and when too \
-                 many wait the caches store nothing new",
+                "dropping removed values has taken {} s: a value's Drop blocks, and caches stop \
+                 storing values when the backlog is full",
                 drops.busy.as_secs()
             ));
         }

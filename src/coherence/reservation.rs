@@ -1,4 +1,5 @@
-//! Fills by hand: a reservation is taken before the source is read, and carries the fence.
+//! Manual loads. A reservation taken before reading the source fences the fill against
+//! invalidations that arrive in between.
 
 use std::fmt;
 use std::sync::Arc;
@@ -44,22 +45,27 @@ impl<V: Clone + Send + Sync + 'static> Drop for Begun<V> {
     }
 }
 
-/// The right to store a value that is read from its source after the reservation was taken.
+/// A permit to cache a value that you read from the source yourself.
 ///
-/// A fill is not a write: it is never published, and it is refused when an invalidation of the key
-/// came after the reservation, since the value may be older than that. A writer of the source takes
-/// [`Cache::begin_write`](crate::Cache::begin_write).
+/// Take it with [`Cache::reserve`](crate::Cache::reserve) before reading the source, then call
+/// [`fill`](Self::fill). The fill is rejected if the key was invalidated in between, because the
+/// value could be stale.
+///
+/// A fill affects only the local cache and is never published. If you are changing the source, use
+/// [`Cache::begin_write`](crate::Cache::begin_write) instead.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # async fn example(users: weft::Cache<String>) {
-/// let reservation = users.reserve("ann"); // first,
-/// let value = String::from("read from the database"); // then read,
+/// let reservation = users.reserve("ann");
+/// let value = String::from("read from the database");
 /// if !reservation.fill(value) {
-///     // The value is good for this use, but somebody changed it meanwhile: it is not stored.
+///     // The key changed during the read, so the value was not cached.
 /// }
 /// # }
 /// ```
-#[must_use = "a reservation that is dropped stores nothing"]
+#[must_use = "a reservation stores nothing until you call `fill`"]
 pub struct Reservation<V: Clone + Send + Sync + 'static> {
     begun: Begun<V>,
     /// Not where the key is too long for any cache; then it is not remembered.
@@ -72,16 +78,19 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         Self { begun: Begun::new(shared, if fits { key } else { &[] }), fits }
     }
 
-    /// Stores the value and returns `true`, unless an invalidation of the key came after the
-    /// reservation, the key is longer than [64 KiB](weft_proto::limits::KEY_BYTES_MAX), or the value
-    /// weighs more than the whole namespace may.
+    /// Stores the value in the local cache, and returns whether it was stored.
+    ///
+    /// Returns `false` if the key was invalidated after the reservation, the key is longer than
+    /// [64 KiB](weft_proto::limits::KEY_BYTES_MAX), the value alone exceeds the cache's maximum
+    /// weight, or the cache's [drop backlog](crate::Cache#dropping-values) is full.
     pub fn fill(self, value: V) -> bool {
         self.fill_with_options(value, &EntryOptions::new())
     }
 
-    /// As [`fill`](Self::fill), with a time to live, tags or leases of its own. It is refused too when one
-    /// of the tags was invalidated after the reservation, one is empty or longer than 256 bytes, there are
-    /// more than 64, or one of the leases is not alive, or was not at the reservation.
+    /// Like [`fill`](Self::fill), with a time to live, tags or leases for the entry.
+    ///
+    /// Also returns `false` if a tag was invalidated after the reservation, the options are
+    /// [invalid](EntryOptions::check), or a lease has not been active since the reservation.
     pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
         let Begun { shared, key, hash, ticket } = &self.begun;
         if !self.fits || shared.store.is_clogged() {
@@ -96,28 +105,35 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         options.hashed(&shared.publisher, lease, store).is_ok()
     }
 
-    /// Whether [`fill`](Self::fill) would be refused by now. It may yet be if this says no.
+    /// Returns `true` if [`fill`](Self::fill) would be rejected because the key was invalidated or
+    /// is too long.
+    ///
+    /// A fill can still be rejected after this returns `false`.
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
         !self.fits || self.begun.is_overtaken()
     }
 }
 
-/// The right to store values of any keys that are read from their source after it was taken: see [`Reservation`].
+/// A [`Reservation`] for any number of keys that are not known until the source has been read.
+///
+/// Returned by [`Cache::reserve_any`](crate::Cache::reserve_any).
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # async fn newest_users() -> [(&'static str, u32); 2] { [("ann", 1), ("bob", 2)] }
 /// # let mesh = weft::Mesh::standalone("shop").start().await?;
 /// # let users = mesh.cache::<u32>("users")?;
-/// let reserved = users.reserve_any(); // first,
-/// for (name, user) in newest_users().await { // then read
+/// let reserved = users.reserve_any(); // Reserve before reading the source.
+/// for (name, user) in newest_users().await {
 ///     reserved.of(name).fill(user);
 /// }
 /// assert_eq!(users.get("bob"), Some(2));
 /// # Ok(()) }
 /// ```
-#[must_use = "it stores nothing by itself"]
+#[must_use = "reservations store nothing until you call `of` and `fill`"]
 pub struct Reservations<V: Clone + Send + Sync + 'static>(Begun<V>);
 
 impl<V: Clone + Send + Sync + 'static> Reservations<V> {
@@ -125,7 +141,7 @@ impl<V: Clone + Send + Sync + 'static> Reservations<V> {
         Self(Begun::new(shared, &[]))
     }
 
-    /// That of one key, as old as this.
+    /// Returns a reservation for `key` that dates from when `self` was created.
     pub fn of(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
         let mut of_key = Reservation::new(&self.0.shared, key.as_ref());
         of_key.begun.ticket = self.0.ticket;

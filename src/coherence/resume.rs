@@ -1,7 +1,8 @@
-//! Caches that outlive their process: saved to a file, and restored by the next one.
+//! Warm restart: saves a cache to a snapshot file and restores it in the next process.
 //!
-//! In: the entries of a cache, and how far each stream was applied when they were noted. Out: a file of them; and in the next
-//! process the same entries, once it has heard of everything that was issued meanwhile. Those that were invalidated stay away.
+//! A snapshot contains the entries and the position of every stream when it was taken. The next
+//! process first replays all invalidations issued since those positions, then restores only the
+//! entries that none of them touched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -166,43 +167,70 @@ impl Resumption {
     }
 }
 
-/// Entries of an earlier process can't be had. The cache is as it was.
+/// An error returned by [`Cache::restore_from`].
+///
+/// The cache remains usable. Nothing was restored, unless the file turned out to be unreadable
+/// partway through, in which case the valid entries before that point stay cached.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The file can't be read, or is none that [`save_to`](Cache::save_to) has written with this codec.
+    /// The file is unreadable, corrupt, or was not written by [`save_to`](Cache::save_to) with the
+    /// same codec.
     #[error("{0}")]
     File(#[from] io::Error),
-    /// The mesh was not started with [`resume`](crate::MeshBuilder::resume) of this file.
-    #[error("the mesh did not begin with resume() of this file")]
+    /// The mesh was not started with [`resume`](crate::MeshBuilder::resume) for this file.
+    ///
+    /// This also happens if the file was already more than twelve hours old at startup.
+    #[error(
+        "cannot restore the snapshot: the mesh did not resume from it; pass the file to \
+         `MeshBuilder::resume`, and check that it is less than 12 hours old"
+    )]
     NotResumed,
-    /// Invalidations of the namespace came before it had a cache: make all caches before the first is restored.
-    #[error("the cache was made too late: invalidations came before it")]
+    /// Invalidations for the namespace arrived before its cache was created.
+    ///
+    /// Create all caches before restoring any of them.
+    #[error(
+        "cannot restore the snapshot: invalidations arrived before the cache was created; create \
+         all caches before restoring any"
+    )]
     TooLate,
-    /// Nobody is there who has heard everything since the file was written, so it can't be known what has changed.
-    #[error("no peer is there who knows what has changed since")]
+    /// No reachable peer has all invalidations issued since the file was saved, so any entry could
+    /// be stale.
+    #[error(
+        "cannot restore the snapshot: no reachable peer has the invalidations issued since it was \
+         saved"
+    )]
     Unproven,
 }
 
-/// What was restored.
+/// Entry counts from a successful [`Cache::restore_from`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// Entries in the file.
+    /// The number of entries in the file.
     pub read: u64,
-    /// Those that are here now. The others have changed or expired since, or there was no room.
+    /// The number of entries restored. The others were invalidated, had expired, did not fit or
+    /// could not be decoded.
     pub restored: u64,
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Writes what the cache holds to a file, for the next process: see [`restore_from`](Self::restore_from). Returns how many
-    /// entries that is. The file that was there stays if this fails. It blocks the thread for as long as the disk takes. Entries
-    /// that hang on leases are left out, those whose changes stay in this process, those of more than 8 MiB, and those that the codec
-    /// refuses.
+    /// Saves the cache to a snapshot file, and returns the number of entries saved.
+    ///
+    /// The next process can load the file with [`restore_from`](Self::restore_from). The file is
+    /// replaced atomically, so an existing snapshot survives a failure. This method blocks the
+    /// thread on disk I/O.
+    ///
+    /// It skips entries that are attached to a lease, have a [local](crate::Policy::local) policy,
+    /// are larger than 8 MiB, or cannot be encoded by `codec`.
     ///
     /// # Errors
-    /// Whatever the file system says; [`NotConnected`](io::ErrorKind::NotConnected) before the mesh was joined; and
-    /// [`Unsupported`](io::ErrorKind::Unsupported) in a mesh of one, in a local cache, and after [`leave`](crate::Mesh::leave).
+    ///
+    /// - [`NotConnected`](io::ErrorKind::NotConnected) if this peer has not joined the mesh yet.
+    /// - [`Unsupported`](io::ErrorKind::Unsupported) in a standalone mesh, for a local cache, and
+    ///   after [`leave`](crate::Mesh::leave).
+    /// - Any error from the file system.
+    #[doc(alias("snapshot", "persist"))]
     pub fn save_to(&self, path: impl AsRef<Path>, codec: &impl Codec<V>) -> io::Result<u64> {
         let (answer, marks) = oneshot::channel();
         let asked = !self.shared.space.is_local
@@ -212,35 +240,48 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         blocks::replace(path.as_ref(), |file| self.shared.save(file, codec, &marks))
     }
 
-    /// Takes back what an earlier process had [saved](Self::save_to), so that a restart does not begin with misses. The mesh
-    /// has to know of the file as it starts:
+    /// Restores the entries that an earlier process [saved](Self::save_to), except those that have
+    /// expired or been invalidated since.
+    ///
+    /// The same file must be passed to [`MeshBuilder::resume`](crate::MeshBuilder::resume) when the
+    /// mesh starts.
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let file = "/var/lib/shop/users";
-    /// let mesh = weft::Mesh::builder("shop").seed("10.0.0.1").resume(file).start().await?;
-    /// let users = mesh.cache::<String>("users")?; // all caches first
+    /// let mesh = weft::Mesh::builder("shop").seed("10.0.0.1:7946").resume(file).start().await?;
+    /// let users = mesh.cache::<String>("users")?; // Create all caches before restoring any.
     /// match users.restore_from(file, weft::Raw).await {
-    ///     Ok(restored) => println!("{} users are here", restored.restored),
-    ///     Err(error) => println!("the cache begins empty: {error}"),
+    ///     Ok(restored) => println!("restored {} users", restored.restored),
+    ///     Err(error) => println!("starting with a cold cache: {error}"),
     /// }
-    /// // ... and every minute, and before the process ends:
+    /// // Save periodically, and before leaving the mesh.
     /// users.save_to(file, &weft::Raw)?;
     /// # Ok(()) }
     /// ```
     ///
-    /// Make all caches before the first is restored: until then, or for five seconds, the peer does not join the mesh, so that nothing is
-    /// said of a cache that is not there yet.
+    /// # Requirements
     ///
-    /// The peer fetches what was invalidated since the file was written, as one that was cut off does, and only then are entries
-    /// restored: those that nothing was said of. That takes a live peer which was there all the time, and a file that is not older
-    /// than twelve hours. What was said by a peer that can't be reached now counts when it is back, as for all caches, unless the
-    /// mesh is [`Strict`](crate::HorizonPolicy::Strict). Where nobody was there all the time, it takes a minute until that is certain: let
-    /// the service begin meanwhile. What was invalidated with [`local`](crate::Invalidate::local) after the file was
-    /// written is back.
+    /// - Create all caches before restoring any. The peer delays joining until the first restore,
+    ///   for at most five seconds, so that no invalidation arrives before its cache exists.
+    /// - The file must be less than twelve hours old.
+    /// - A reachable peer must have been running since the file was saved, because this peer
+    ///   fetches the invalidations that it missed before it restores anything. Otherwise the call
+    ///   takes a minute to fail, so do not make your service's startup wait for it.
+    ///
+    /// # Limitations
+    ///
+    /// Invalidations from a peer that is currently unreachable take effect only when it returns, as
+    /// for any cache. With [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict), the restore
+    /// waits for them. Entries removed with [`Invalidate::local`](crate::Invalidate::local) after
+    /// the save are restored.
     ///
     /// # Errors
-    /// [`RestoreError`].
+    ///
+    /// Returns a [`RestoreError`] if the file cannot be read or a requirement is not met.
+    #[doc(alias("warm_restart", "warm_start"))]
     pub async fn restore_from(
         &self,
         path: impl AsRef<Path>,
@@ -256,7 +297,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         };
         // It reads, and calls the application's codec.
         thread::Builder::new().name("weft-restore".to_owned()).spawn(restore)?;
-        let gone = || io::Error::other("the codec has panicked");
+        let gone = || io::Error::other("cannot restore the snapshot: the codec panicked");
         restored.await.map_err(|_| gone())?
     }
 }
@@ -300,7 +341,7 @@ impl Head {
     }
 
     fn read(blocks: &mut Blocks<'_, impl io::Read>) -> io::Result<Self> {
-        let cut = |_| odd("it has other bytes than were written");
+        let cut = |_| odd("snapshot is corrupt");
         let block = blocks.next()?;
         let mut reader = Reader::new(&block[1..]);
         let at = Duration::from_millis(reader.u64().map_err(cut)?);
@@ -427,7 +468,10 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let head = Head::read(&mut blocks)?;
         if head.codec != codec.name().as_bytes() {
             let theirs = String::from_utf8_lossy(&head.codec).into_owned();
-            return Err(odd(&format!("its values were written as {theirs:?}")).into());
+            let ours = codec.name();
+            return Err(
+                odd(&format!("snapshot was saved with codec {theirs:?}, not {ours:?}")).into()
+            );
         }
         let resumption = self.registry().resumption();
         if !resumption.covers(&head.marks) {
@@ -456,7 +500,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         if !self.registry().resumption().has_heard_all(self.space.name.as_str(), registered) {
             return Err(RestoreError::TooLate);
         }
-        let cut = |_| odd("it has other bytes than were written");
+        let cut = |_| odd("snapshot is corrupt");
         let (mut restored, passed) = (Restored::default(), u64::try_from(age.as_millis()));
         let passed = passed.unwrap_or(NEVER);
         loop {
@@ -465,7 +509,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             match block[0] {
                 1 => {}
                 2 if reader.u64().map_err(cut)? == restored.read => return Ok(restored),
-                _ => return Err(odd("it has other bytes than were written").into()),
+                _ => return Err(odd("snapshot is corrupt").into()),
             }
             while !reader.rest().is_empty() {
                 let left = reader.u64().map_err(cut)?;

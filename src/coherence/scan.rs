@@ -1,4 +1,4 @@
-//! All entries of a cache, one after another.
+//! Weakly consistent iteration over a cache's entries.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -7,9 +7,13 @@ use std::sync::Arc;
 use super::handle::{Cache, Shared};
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// The entries whose keys begin with `prefix`, in no order; with an empty one all of them. What is here from the
-    /// first to the last step comes once; what comes or goes meanwhile may come or not. Counts neither as use nor as
-    /// hits.
+    /// Returns an iterator over clones of the entries whose keys start with `prefix`.
+    ///
+    /// The order is arbitrary, and an empty prefix matches every key. An entry that is present for
+    /// the whole scan is returned exactly once. Entries added or removed during the scan may or may
+    /// not be returned. Scanning does not count as a hit or as use of an entry.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,13 +23,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// assert_eq!(users.scan("staff:").collect::<Vec<_>>(), [(b"staff:ann".to_vec(), 7)]);
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "iter")]
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan<V> {
         let (cache, prefix) = (self.clone(), prefix.as_ref().into());
         Scan { cache, prefix, found: VecDeque::new(), next: Some(0) }
     }
 }
 
-/// Entries of a cache; from [`Cache::scan`].
+/// An iterator over the keys and values of a cache, returned by [`Cache::scan`].
 pub struct Scan<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
     prefix: Box<[u8]>,

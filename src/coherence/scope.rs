@@ -1,7 +1,7 @@
-//! Scopes: to which other regions the changes of some keys go.
+//! Scopes: routing rules that limit which regions receive the changes to a key.
 //!
-//! In: rules by namespace and pattern. Out: the regions that a record names. The writer decides, since only it has the key: others see
-//! a hash.
+//! The writing peer evaluates the rules and lists the target regions in the record, because other
+//! peers see only the key's hash.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,15 +15,20 @@ use weft_proto::id::{Label, Namespace};
 use weft_proto::limits::TARGETS_MAX;
 use weft_proto::wire::note::Note;
 
-/// A rule that says in which other regions some keys are cached: see [`MeshBuilder::scope`](crate::MeshBuilder::scope).
+/// A routing rule that limits which other regions receive the invalidations of some keys.
 ///
-/// | text | changes of these keys are dropped here, and |
-/// | --- | --- |
-/// | `users = us ap` | in `us` and `ap` |
-/// | `users eu/* =` | nowhere else |
-/// | `users vip/* = *` | in all regions |
+/// Parse a scope from the form `NAMESPACE [PATTERN] = [REGION]...` and pass it to
+/// [`MeshBuilder::scope`](crate::MeshBuilder::scope). Invalidations always apply in the writer's
+/// own region.
 ///
-/// Patterns are those of [`Cache::invalidate_pattern`](crate::Cache::invalidate_pattern).
+/// | Rule | Keys | Other regions that receive their invalidations |
+/// | --- | --- | --- |
+/// | `users = us ap` | All keys of `users` | `us` and `ap` |
+/// | `users eu/* =` | Keys that start with `eu/` | None |
+/// | `users vip/* = *` | Keys that start with `vip/` | All |
+///
+/// Patterns have the syntax of [`Cache::invalidate_pattern`](crate::Cache::invalidate_pattern). If
+/// several rules match a key, the most specific one wins.
 #[derive(Clone, Debug)]
 pub struct Scope {
     text: Box<str>,
@@ -34,22 +39,22 @@ pub struct Scope {
     regions: Option<Arc<[Label]>>,
 }
 
-/// The text is no [`Scope`].
+/// An error returned when a string cannot be parsed as a [`Scope`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{text:?} is no scope (NAMESPACE [PATTERN] = [REGION]...): {why}")]
+#[error("invalid scope {text:?} (expected NAMESPACE [PATTERN] = [REGION]...): {why}")]
 pub struct InvalidScope {
     text: String,
     why: String,
 }
 
 impl Scope {
-    /// The namespace that it is about.
+    /// Returns the namespace that the rule applies to.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.namespace.as_str()
     }
 
-    /// The regions that it names; `None` for all.
+    /// Returns the target regions, or `None` if the rule targets all regions.
     #[must_use]
     pub fn regions(&self) -> Option<Vec<&str>> {
         Some(self.regions.as_ref()?.iter().map(Label::as_str).collect())
@@ -61,11 +66,11 @@ impl FromStr for Scope {
 
     fn from_str(text: &str) -> Result<Self, InvalidScope> {
         let bad = |why: &dyn fmt::Display| InvalidScope { text: text.into(), why: why.to_string() };
-        let (keys, regions) = text.rsplit_once('=').ok_or_else(|| bad(&"it has no ="))?;
+        let (keys, regions) = text.rsplit_once('=').ok_or_else(|| bad(&"missing `=`"))?;
         let keys = keys.trim();
         let (namespace, pattern) = keys.split_once(' ').unwrap_or((keys, ""));
         if namespace.contains('*') {
-            return Err(bad(&"write a space between the namespace and the pattern"));
+            return Err(bad(&"separate the namespace and the pattern with a space"));
         }
         let namespace = Namespace::new(namespace).map_err(|error| bad(&error))?;
         let pattern = (!pattern.is_empty()).then(|| Pattern::new(pattern.trim().as_bytes()));
@@ -73,7 +78,7 @@ impl FromStr for Scope {
         let regions = match regions.trim() {
             "*" => None,
             names if names.contains([',', '*']) => {
-                return Err(bad(&"write spaces between regions, or one * for all"));
+                return Err(bad(&"separate regions with spaces, or use a single `*` for all"));
             }
             names => {
                 let labels: Result<Arc<[_]>, _> =
@@ -82,7 +87,7 @@ impl FromStr for Scope {
             }
         };
         if regions.as_ref().is_some_and(|regions| regions.len() > TARGETS_MAX) {
-            return Err(bad(&format_args!("at most {TARGETS_MAX} regions")));
+            return Err(bad(&format_args!("too many regions, the limit is {TARGETS_MAX}")));
         }
         Ok(Self { text: text.into(), namespace, pattern, regions })
     }

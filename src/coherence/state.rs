@@ -1,40 +1,42 @@
-//! The coherence state of a key: a view for people, which decides nothing.
+//! MOESI-style coherence states, derived from a key's entry and in-flight loads.
 //!
-//! In: what a cache has of a key, and whether it is being loaded. Out: one word for that.
+//! The states are for diagnostics only. The coherence protocol does not use them.
 
 use super::error::check_key;
 use super::handle::Cache;
 
-/// What a cache has of a key; from [`Cache::state`].
+/// The state of a key in one cache, for diagnostics. Returned by [`Cache::state`].
 ///
-/// Of the states of MOESI two never occur, *modified* and *owned*: a write changes its source first, so no cache has the only copy. Any
-/// peer may write in any state.
+/// The states are modelled on the MOESI protocol. *Modified* and *Owned* never occur, because a
+/// write changes the source first, so no cache has the only copy. Any peer may write in any state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CoherenceState {
-    /// No value that may be shown.
+    /// No usable value is cached.
     Invalid,
-    /// None, and a load is under way.
+    /// No usable value is cached, and a load is in flight.
     Pending,
-    /// A value that other peers may have too.
+    /// A fresh value is cached, and other peers may have a copy.
     Shared,
-    /// A value whose changes stay in this process.
+    /// A fresh value is cached, and changes to it are not published to other peers.
     Exclusive,
-    /// An old value, which only those get who accept a stale one.
+    /// A stale value is cached. Only reads that accept stale values return it.
     Degraded,
-    /// The same, and a load is under way.
+    /// A stale value is cached, and a load is in flight.
     Syncing,
 }
 
 impl CoherenceState {
-    /// Whether [`Cache::get`] returns a value.
+    /// Returns `true` if [`Cache::get`] returns a value in this state.
     #[must_use]
     pub const fn can_read(self) -> bool {
         matches!(self, Self::Shared | Self::Exclusive)
     }
 
-    /// Whether one event can lead from this state to another, while the cache's policies stay the same. Nothing makes an old value
-    /// appear where there was none.
+    /// Returns `true` if a single event can move a key from this state to `next`.
+    ///
+    /// This assumes that the cache's policies do not change. For example, a key without a value
+    /// can never become stale directly.
     #[must_use]
     pub fn may_become(self, next: Self) -> bool {
         use CoherenceState::{Degraded, Exclusive, Invalid, Pending, Shared, Syncing};
@@ -50,8 +52,10 @@ impl CoherenceState {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// What this cache has of a key now. Counts neither as a hit nor as a miss. The age, version and lifetime of a value are in its
-    /// [entry](Self::with).
+    /// Returns the current [`CoherenceState`] of `key` in this cache.
+    ///
+    /// This counts as neither a hit nor a miss. Use [`with`](Self::with) to read an entry's age,
+    /// version and remaining time to live.
     #[must_use]
     pub fn state(&self, key: impl AsRef<[u8]>) -> CoherenceState {
         let (shared, key) = (&self.shared, key.as_ref());

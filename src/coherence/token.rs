@@ -1,14 +1,12 @@
-//! Tokens: what a write returns, so that a later read, on any peer, does not see the time before it.
+//! Consistency tokens for read-your-writes across peers, and the request queue to the event loop.
 //!
-//! In: requests of caches and of the mesh's handle. Out: to the loop, tokens to make and tokens to
-//! wait for; to callers, tokens, and that the caches here are as far. A write only knows its number
-//! once the loop has given it, so a token is asked for after the write and costs one turn of the
-//! loop; calls that want none pay nothing.
+//! The event loop assigns sequence numbers, so a token is requested after the write and costs one
+//! loop iteration. Writes that need no token pay nothing.
 //!
-//! A token holds the number of its peer's newest record, and the marks of streams that peer had
-//! applied records of lately: what the writer may have seen. It is as far here when all of that is
-//! applied. Then a value that is found was not stored before the write: the write's invalidation
-//! removed what was there and fenced loads that had begun.
+//! A token is a truncated version vector: the sequence number of its peer's latest record, plus the
+//! positions of the streams that this peer applied most recently. A reader has reached the token
+//! once it has applied all of those positions. Any value that it then finds was stored after the
+//! write, because the invalidation removed the old entry and fenced loads in flight.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -48,7 +46,16 @@ const PREFIX: &str = "w1-";
 /// Hexadecimal digits of one mark: peer, boot and number.
 const MARK_DIGITS: usize = 48;
 
-/// How far a peer was when it wrote. Text that fits a header or a cookie; compare it with nothing.
+/// An opaque token that provides read-your-writes consistency across peers.
+///
+/// Get a token after a write from [`Mesh::token`](crate::Mesh::token) or
+/// [`Invalidate::token`](crate::Invalidate::token). On any peer, [`Cache::get_at_least`] then waits
+/// until that write has been applied before it reads the cache.
+///
+/// A token converts to and from an ASCII string that fits in an HTTP header or a cookie. Do not
+/// interpret the string or compare tokens to order writes.
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -57,13 +64,14 @@ const MARK_DIGITS: usize = 48;
 /// let users = mesh.cache::<String>("users")?;
 /// users.write_through("ann", async || Ok::<_, std::io::Error>("Ann".to_owned())).await?;
 /// let token = mesh.token().await?;
-/// // Elsewhere, with what came as text:
+/// // On another peer, parse the token from the client's request.
 /// let token: weft::ConsistencyToken = token.to_string().parse()?;
 /// let ann = users.get_at_least("ann", &token, Duration::from_millis(50)).await?;
 /// assert_eq!(ann.as_deref(), Some("Ann"));
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(alias("read_your_writes", "session_token"))]
 pub struct ConsistencyToken {
     marks: Vec<(Origin, Seq)>,
     /// Whose streams these are, where regions are separate.
@@ -81,8 +89,10 @@ impl ConsistencyToken {
         Self { marks, region: None }
     }
 
-    /// The region that it was made in, where [regions are separate](crate::MeshBuilder::separate_regions). In another one it first
-    /// has to have arrived: see `Regions::arrived_here`.
+    /// Returns the region that issued the token, if
+    /// [regions are separate](crate::MeshBuilder::separate_regions).
+    ///
+    /// To use the token in another region, first wait for it with `Regions::arrived_here`.
     #[must_use]
     pub fn region(&self) -> Option<&str> {
         self.region.as_ref().map(Label::as_str)
@@ -112,9 +122,9 @@ impl fmt::Display for ConsistencyToken {
     }
 }
 
-/// The text is no token.
+/// An error returned when a string cannot be parsed as a [`ConsistencyToken`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("not a token of this version of Weft")]
+#[error("invalid consistency token: it is malformed or from an incompatible version of Weft")]
 pub struct InvalidToken;
 
 impl FromStr for ConsistencyToken {
@@ -146,9 +156,11 @@ impl FromStr for ConsistencyToken {
     }
 }
 
-/// The caches here are not as far as the token, and did not get there in time: read the source.
+/// An error returned when this peer did not catch up with a [`ConsistencyToken`] in time.
+///
+/// The cached value may be older than the token's write, so read from the source instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("not yet as far as the token: read the source")]
+#[error("this peer has not caught up with the consistency token; read from the source instead")]
 pub struct Behind;
 
 /// What the loop is asked.
@@ -431,17 +443,21 @@ impl fmt::Debug for TokenRequests {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// The value of `key` here, once everything in `token` is applied: what is returned was not
-    /// stored before the token's write. `None` is an ordinary miss: load it.
+    /// Waits until this peer has applied the writes in `token`, then looks up `key`.
     ///
-    /// A token that a client made up can name records that will never be, and then this waits for all
-    /// of `patience`: keep it as short as you would let a stranger make you wait. More than a minute
-    /// counts as one.
+    /// This provides read-your-writes consistency: a returned value was not stored before the
+    /// token's write. `Ok(None)` is an ordinary miss, so load the value as usual.
+    ///
+    /// `patience` is the timeout, and is capped at one minute. A forged token can refer to writes
+    /// that never arrive and make the call wait for the whole timeout, so keep it short for tokens
+    /// from untrusted clients.
     ///
     /// # Errors
-    /// [`Behind`] when this peer is not that far within `patience`, or never will be because the
-    /// writer crashed before anybody had its record; and at once while 16,384 wait already. Read the
-    /// source then; what is cached may be older than the write.
+    ///
+    /// Returns [`Behind`] if this peer does not catch up in time, which includes the case that the
+    /// writer crashed before any peer received the write. Also returns it immediately if 16,384
+    /// calls are already waiting. Read from the source in that case, because the cached value may
+    /// be older than the write.
     pub async fn get_at_least(
         &self,
         key: impl AsRef<[u8]>,

@@ -1,7 +1,7 @@
-//! The loop's side of tokens: gives them, and tells who waits for one when it is as far.
+//! Event-loop side of consistency tokens: issues tokens, and wakes readers once a token is reached.
 //!
-//! In: requests, and how far the node is. Out: answers; those about acknowledgements by `ack_service`, and those of other peers by
-//! `questions`. The driver of a node calls it once a turn: the loop, and the simulator.
+//! It also forwards acknowledgement requests to `ack_service` and peer RPCs to `questions`. The
+//! node's driver, either the event loop or the simulator, calls it once per iteration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

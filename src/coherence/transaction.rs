@@ -1,8 +1,8 @@
-//! Transactions: changes of several keys that a local cache decides by what it holds.
+//! Optimistic multi-key transactions (compare-and-swap) on local caches.
 //!
-//! In: conditions, values and removals. Out: all of them done as one, or a refusal that names the
-//! condition which does not hold. Other peers' caches have nothing to do with it: where they do, two of
-//! them could both be told that they were first, so that is refused.
+//! A transaction applies all of its changes atomically, or fails and names the condition that did
+//! not hold. Shared namespaces reject transactions: without consensus, two peers could both commit
+//! against the same version.
 
 use std::fmt;
 
@@ -14,9 +14,11 @@ use super::handle::Cache;
 use weft_cache::{Change, Condition, Held, NotCommitted, Version};
 use weft_proto::limits::GROUP_KEYS_MAX;
 
-/// Changes of several keys that are done as one, if all conditions hold: see [`Cache::transaction`].
-/// Nothing happens before [`commit`](Self::commit).
-#[must_use = "nothing happens before `commit`"]
+/// An atomic, conditional update of several keys in a local cache.
+///
+/// Created by [`Cache::transaction`]. Conditions are checked and changes are applied only by
+/// [`commit`](Self::commit).
+#[must_use = "a transaction has no effect until you call `commit`"]
 pub struct Transaction<'a, V: Clone + Send + Sync + 'static> {
     cache: &'a Cache<V>,
     conditions: Vec<(GroupKey, Option<Version>)>,
@@ -25,40 +27,44 @@ pub struct Transaction<'a, V: Clone + Send + Sync + 'static> {
     values: Vec<Option<Held<V>>>,
 }
 
-/// A transaction was not done. Nothing was changed.
+/// An error returned by [`Transaction::commit`]. The cache is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// Other peers have caches of this namespace, and no peer can decide alone what all of them hold. That
-    /// takes a strong namespace, which Weft does not have yet.
+    /// The cache is shared with other peers.
+    ///
+    /// A transaction across peers needs a strongly consistent namespace, which Weft does not
+    /// provide. Use a [local](crate::CacheBuilder::local) cache, or run the transaction in the
+    /// source and use [`Cache::begin_write_all`].
     #[error(
-        "peers share the namespace {namespace:?}, and none can decide for all: use a local cache, or \
-         `begin_write_all` where a source decides"
+        "cannot run a transaction on the shared namespace {namespace:?}; use a local cache, or \
+         `begin_write_all` around a transaction in the source"
     )]
     NeedsStrong {
-        /// The namespace.
+        /// The namespace's name.
         namespace: String,
     },
-    /// A condition does not hold.
-    #[error("the condition on key \"{}\" does not hold: {}", .key.escape_ascii(), Found(*.version))]
+    /// A condition did not hold. Read the key again and retry.
+    #[error("transaction conflict on key \"{}\": {}", .key.escape_ascii(), Found(*.version))]
     Conflict {
-        /// Of this key.
+        /// The key whose condition failed.
         key: Box<[u8]>,
-        /// The version that it has; `None` if it has no value.
+        /// The key's current version, or `None` if it is absent.
         version: Option<Version>,
     },
-    /// A value weighs more than the whole namespace may.
-    #[error("a value weighs {weight}, and all together may weigh {max}")]
+    /// One value alone exceeds the cache's [`max_weight`](crate::CacheBuilder::max_weight).
+    #[error("value is too heavy: its weight is {weight}, the cache's max_weight is {max}")]
     TooHeavy {
-        /// What the value weighs.
+        /// The value's weight.
         weight: u32,
-        /// What all values of the namespace may weigh together.
+        /// The cache's maximum total weight.
         max: u64,
     },
-    /// Too many removed values wait to be dropped: see [`Cache`].
-    #[error("too many removed values wait to be dropped")]
+    /// The backlog of removed values waiting to be dropped is full. See [`Cache`].
+    #[error("cannot store values: too many removed values are waiting to be dropped; retry later")]
     Clogged,
-    /// The keys can't be a group, or this is a fork of the process that made the cache.
+    /// The keys or conditions exceed the limits of a group write, a key is changed twice, no key is
+    /// changed, or the caller is a forked child of the process that created the cache.
     #[error(transparent)]
     Refused(#[from] PublishError),
 }
@@ -73,12 +79,12 @@ impl fmt::Display for Found {
 }
 
 impl<V: Clone + Send + Sync + 'static> Transaction<'_, V> {
-    /// Only if the key has the value that was read with this [version](crate::Entry::version).
+    /// Requires that `key` still has the given [version](crate::Entry::version).
     pub fn if_version(self, key: impl AsRef<[u8]>, version: Version) -> Self {
         self.only_if(key.as_ref(), Some(version))
     }
 
-    /// Only if the key has no value.
+    /// Requires that `key` is absent.
     pub fn if_absent(self, key: impl AsRef<[u8]>) -> Self {
         self.only_if(key.as_ref(), None)
     }
@@ -88,13 +94,13 @@ impl<V: Clone + Send + Sync + 'static> Transaction<'_, V> {
         self
     }
 
-    /// Gives the key this value.
+    /// Sets `key` to `value` on commit.
     pub fn put(self, key: impl AsRef<[u8]>, value: V) -> Self {
         let value = self.cache.shared.store.hold(value);
         self.change(key.as_ref(), Some(value))
     }
 
-    /// Removes what the key has, if anything.
+    /// Removes `key` on commit, if it is present.
     pub fn remove(self, key: impl AsRef<[u8]>) -> Self {
         self.change(key.as_ref(), None)
     }
@@ -109,11 +115,14 @@ impl<V: Clone + Send + Sync + 'static> Transaction<'_, V> {
         (self.cache.shared.hash(key), key.into())
     }
 
-    /// Does all of it, or nothing. Returns the version that the new values have. Never waits for more than
-    /// others that are just changing the cache.
+    /// Applies all changes atomically if all conditions hold, and returns the new values' version.
+    ///
+    /// This waits only for other threads that are currently modifying the cache.
     ///
     /// # Errors
-    /// [`TransactionError`]: nothing was changed.
+    ///
+    /// Returns [`TransactionError::Conflict`] if a condition does not hold. See
+    /// [`TransactionError`] for the other cases. After any error the cache is unchanged.
     pub fn commit(self) -> Result<Version, TransactionError> {
         let Self { cache, conditions, keys, values } = self;
         let (store, space) = (&cache.shared.store, &cache.shared.space);
@@ -159,8 +168,13 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Transaction<'_, V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Changes several keys as one, if they have what the caller read: for caches that are
-    /// [local](crate::CacheBuilder::local), where the cache itself says what a key has.
+    /// Starts an atomic, conditional update of several keys in a
+    /// [local](crate::CacheBuilder::local) cache.
+    ///
+    /// A transaction can change 1 to 256 keys and have up to 256 conditions. On a shared cache, the
+    /// commit fails with [`TransactionError::NeedsStrong`].
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -168,17 +182,23 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// let seats = mesh.cache_builder::<u32>("seats").local().build()?;
     /// seats.transaction().if_absent("left").put("left", 20).put("sold", 0).commit()?;
     /// let (left, version) = seats.with("left", |left| (*left.value(), left.version())).unwrap();
-    /// let sold = |left: u32| seats.transaction().if_version("left", version).put("left", left).put("sold", 20 - left);
+    /// let sold = |left: u32| {
+    ///     seats.transaction().if_version("left", version).put("left", left).put("sold", 20 - left)
+    /// };
     /// assert!(sold(left - 1).commit().is_ok());
-    /// assert!(sold(left - 2).commit().is_err(), "it was read before somebody changed it");
+    /// assert!(sold(left - 2).commit().is_err(), "the first commit changed the version");
     /// assert_eq!(seats.get_many(["left", "sold"]), [Some(19), Some(1)]);
     /// # Ok(()) }
     /// ```
     ///
-    /// Transactions happen one after another: none sees or overwrites a part of another, and none a value
-    /// that has changed since its version was read, for the keys that it has conditions on.
-    /// [`get_many`](Self::get_many) sees all of a transaction or nothing; a key that has a value before and
-    /// after it has one all the time. Where peers share the namespace it is refused with [`TransactionError::NeedsStrong`].
+    /// # Guarantees
+    ///
+    /// Transactions are serialized: none sees or overwrites part of another. A key with a version
+    /// condition cannot have changed since that version was read.
+    ///
+    /// [`get_many`](Self::get_many) sees all of a transaction or none of it. A key that is present
+    /// before and after a transaction is never absent in between.
+    #[doc(alias("compare_and_swap", "cas"))]
     pub const fn transaction(&self) -> Transaction<'_, V> {
         Transaction { cache: self, conditions: Vec::new(), keys: Vec::new(), values: Vec::new() }
     }

@@ -1,13 +1,13 @@
-//! Writes: begun before the source changes, ended after.
+//! Two-step writes, fenced against concurrent writes and invalidations.
 //!
-//! In: a key, and then the value that the source has now. Out: the value stored here, or the key
-//! invalidated, and in both cases a record for the other peers.
+//! A write begins before the source changes and ends afterwards. It either stores the new value or
+//! invalidates the key locally, and in both cases publishes a record to the other peers.
 //!
-//! Two commits of one key can reach the caches in another order than the source took them, so the
-//! last to arrive knows nothing of who is right. What a write does know is whether anything over its
-//! key came since it began. If not, no change that is newer than its own has been told of here; one
-//! that is still on its way removes the value when it arrives, since each write publishes after its
-//! change. If so, it only invalidates.
+//! Two commits of one key can reach a cache in a different order than they reached the source, so
+//! arrival order cannot pick the winner. Instead, a write checks whether anything has touched its
+//! key since it began. If so, it only invalidates. If not, it stores its value: any newer change is
+//! still in flight and will remove the value on arrival, because every write publishes after its
+//! commit.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,19 +27,22 @@ use super::reservation::Begun;
 use crate::trace;
 use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
 
-/// A write that is to begin: see [`Cache::begin_write`]. It waits for room in the publish queue in
-/// one of these ways:
+/// A request to begin a write, returned by [`Cache::begin_write`].
 ///
-/// | | |
+/// Beginning a write reserves a slot in the publish queue. Choose what happens if the queue is
+/// full:
+///
+/// | Call | If the queue is full |
 /// | --- | --- |
-/// | `.await` | blocks no thread; needs no runtime of a certain kind |
-/// | [`.try_now()`](Self::try_now) | refuses instead of waiting |
-/// | [`.blocking()`](Self::blocking) | blocks the thread: for code outside a runtime |
+/// | `.await` | Waits asynchronously, on any executor. |
+/// | [`.try_now()`](Self::try_now) | Fails with [`PublishError::Backpressure`]. |
+/// | [`.blocking()`](Self::blocking) | Blocks the thread. For synchronous code. |
 ///
 /// # Errors
-/// All ways fail with [`PublishError::KeyTooLong`], with [`PublishError::ReasonTooLong`], with
-/// [`PublishError::TooManyWrites`], and with [`PublishError::Closed`] when the mesh was left.
-#[must_use = "no write begins until it is awaited, or ended by `try_now` or `blocking`"]
+///
+/// All three can fail with [`PublishError::KeyTooLong`], [`PublishError::ReasonTooLong`],
+/// [`PublishError::TooManyWrites`] or [`PublishError::Closed`]. No write has begun in that case.
+#[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
 pub struct BeginWrite<'a, V: Clone + Send + Sync + 'static, K> {
     shared: &'a Arc<Shared<V>>,
     key: K,
@@ -51,7 +54,9 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
         Self { shared, key, note: trace::note() }
     }
 
-    /// Says why, in 128 bytes at most: see [`Invalidate::reason`](crate::Invalidate::reason).
+    /// Attaches a reason of at most 128 bytes, which watchers on all peers can read.
+    ///
+    /// See [`Invalidate::reason`](crate::Invalidate::reason).
     pub fn reason(mut self, reason: impl AsRef<str>) -> Self {
         if !reason.as_ref().is_empty() {
             let note = Arc::make_mut(self.note.get_or_insert_default());
@@ -60,18 +65,22 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
         self
     }
 
-    /// Never waits.
+    /// Begins the write without waiting.
     ///
     /// # Errors
-    /// See [`BeginWrite`]; also [`PublishError::Backpressure`] while the publish queue is full.
+    ///
+    /// Returns [`PublishError::Backpressure`] if the publish queue is full. See [`BeginWrite`] for
+    /// the other errors.
     pub fn try_now(mut self) -> Result<Write<V>, PublishError> {
         self.attempt(Portion::Whole)
     }
 
-    /// Waits while the publish queue is full, and blocks the thread meanwhile. Not for asynchronous
-    /// code: it would hold up everything that runs on this thread.
+    /// Begins the write, blocking the thread while the publish queue is full.
+    ///
+    /// Do not call this from async code: it stalls every task on the thread.
     ///
     /// # Errors
+    ///
     /// See [`BeginWrite`].
     pub fn blocking(self) -> Result<Write<V>, PublishError> {
         self.block()
@@ -114,13 +123,15 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
     }
 }
 
-/// A write under way: the source is about to change, or has changed, and the caches don't know yet.
+/// A guard for an in-flight write of one key, created by [`Cache::begin_write`].
 ///
-/// [`insert`](Self::insert) ends it with the value that the source has now. Dropping it invalidates
-/// the key here and everywhere: after an error, a panic or a cancelled future the change may have
-/// happened. Only [`cancel`](Self::cancel) does nothing. None of these waits, or can fail: the place in
-/// the publish queue was taken at the beginning.
-#[must_use = "a write that is dropped only invalidates"]
+/// After changing the source, call [`insert`](Self::insert) with the new value. Dropping the guard
+/// invalidates the key on all peers, because the source may have changed despite an error, a panic
+/// or a cancelled future. Call [`cancel`](Self::cancel) if it certainly did not.
+///
+/// None of these waits or returns an error, because the write already has its slot in the publish
+/// queue.
+#[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
 pub struct Write<V: Clone + Send + Sync + 'static> {
     begun: Begun<V>,
     /// `None` in a mesh of one.
@@ -132,45 +143,48 @@ pub struct Write<V: Clone + Send + Sync + 'static> {
     note: Option<Arc<Note>>,
 }
 
-/// What became of a written value, or of all values of a [group](crate::GroupWrite). Whatever it is, the key
-/// was invalidated on the other peers, but for [`Unpublished`](Self::Unpublished).
+/// The outcome of a [`Write`] or a [`GroupWrite`](crate::GroupWrite).
+///
+/// Every outcome except [`Stored`](Self::Stored) removes the key from the local cache. Every
+/// outcome except [`Unpublished`](Self::Unpublished) invalidates it on the other peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Written {
-    /// It is stored here.
+    /// The value was stored in the local cache.
     Stored,
-    /// Another write of the key, or an invalidation that covers it, came here after this write had
-    /// begun. Which of the two the source took last is not known, so the key is invalidated here too:
-    /// the next read loads it.
+    /// Another write or an invalidation of the key reached this cache after the write began.
+    ///
+    /// The cache cannot tell which change the source committed last, so the next read reloads the
+    /// key.
     Overtaken,
-    /// It weighs more than the whole namespace may. The key is invalidated here too.
+    /// The value alone exceeds the cache's [`max_weight`](crate::CacheBuilder::max_weight).
     TooHeavy {
-        /// What the value weighs.
+        /// The value's weight.
         weight: u32,
-        /// What all values of the namespace may weigh together.
+        /// The cache's maximum total weight.
         max: u64,
     },
-    /// A value can't have so many tags. The key is invalidated here too.
+    /// The value has too many tags.
     TooManyTags {
-        /// How many it had, or one more than there can be.
+        /// The number of tags given, capped at `max + 1`.
         tags: usize,
-        /// The most there can be.
+        /// The maximum number of tags per entry.
         max: usize,
     },
-    /// A tag is empty or longer than there can be. The key is invalidated here too.
+    /// A tag is empty or too long.
     TagLength {
         /// The tag's length in bytes.
         len: usize,
-        /// The longest tag there can be, in bytes.
+        /// The maximum tag length in bytes.
         max: usize,
     },
-    /// A lease that it was to hang on is not alive here, or was not when the write began. The key is
-    /// invalidated here too.
+    /// One of the value's leases is not active on this peer, or was not when the write began.
     NoLease,
-    /// Too many removed values wait to be dropped: see [`Cache`]. The key is invalidated here too.
+    /// The backlog of removed values waiting to be dropped is full. See [`Cache`].
     Clogged,
-    /// The mesh was left before the write ended. The key is invalidated here, and **no other peer is
-    /// told**: end writes before [`Mesh::leave`](crate::Mesh::leave).
+    /// This peer left the mesh before the write ended, so **other peers were not notified**.
+    ///
+    /// Finish all writes before calling [`Mesh::leave`](crate::Mesh::leave).
     Unpublished,
 }
 
@@ -188,14 +202,17 @@ impl From<Result<(), NotStored>> for Written {
 }
 
 impl<V: Clone + Send + Sync + 'static> Write<V> {
-    /// The source has changed and holds this value: stores it here, unless the write was overtaken,
-    /// and invalidates the key on every other peer.
+    /// Stores the source's new value locally, and invalidates the key on all other peers.
+    ///
+    /// Call this after the source has committed the change. If the write was
+    /// [overtaken](Written::Overtaken), the key is removed locally instead.
     pub fn insert(self, value: V) -> Written {
         self.insert_with_options(value, &EntryOptions::new())
     }
 
-    /// As [`insert`](Self::insert), with a time to live, tags or leases of its own. An invalidation of one of
-    /// the tags overtakes it too.
+    /// Like [`insert`](Self::insert), with a time to live, tags or leases for the entry.
+    ///
+    /// The write is also overtaken if one of its tags was invalidated after it began.
     pub fn insert_with_options(mut self, value: V, options: &EntryOptions) -> Written {
         let changing = OwnChange::begin(&self.begun.shared);
         let Begun { shared, key, hash, ticket } = &self.begun;
@@ -222,20 +239,25 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         if self.publish(push) { written } else { Written::Unpublished }
     }
 
-    /// Drops what depends on the key as well, on every peer, when the write ends: see
-    /// [`Invalidate::cascade`](crate::Invalidate::cascade).
+    /// Also invalidates the entries that depend on this key, on all peers, when the write ends.
+    ///
+    /// See [`Invalidate::cascade`](crate::Invalidate::cascade).
     pub const fn cascade(mut self) -> Self {
         self.cascade = true;
         self
     }
 
-    /// The source has not changed, and will not: nothing is invalidated. Where that is not certain,
-    /// drop the write instead.
+    /// Ends the write without invalidating anything.
+    ///
+    /// Call this only if the source has not changed and will not. If in doubt, drop the write.
     pub fn cancel(mut self) {
         self.open = false;
     }
 
-    /// Whether [`insert`](Self::insert) would only invalidate by now. It may yet if this says no.
+    /// Returns `true` if the write has been [overtaken](Written::Overtaken), so that
+    /// [`insert`](Self::insert) would only invalidate.
+    ///
+    /// A write can still be overtaken after this returns `false`.
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
         self.begun.is_overtaken()
@@ -289,49 +311,67 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Write<V> {
     }
 }
 
-/// Why [`Cache::write_through`] has no value.
+/// An error returned by [`Cache::write_through`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum WriteError<E> {
-    /// The write did not begin, and the source was not touched.
+    /// The write could not begin. The source was not changed.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// The source failed. It may have changed nonetheless, so the key was invalidated.
-    #[error("the source failed")]
+    /// Updating the source failed. The key was invalidated, in case the source changed anyway.
+    #[error("failed to write to the source; the key was invalidated")]
     Source(#[source] E),
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Begins a write of `key`. Call it before the source changes, and end the write after.
+    /// Begins a write of `key`.
+    ///
+    /// Call this before changing the source, and finish the [`Write`] afterwards.
+    /// [`write_through`](Self::write_through) does both in one call.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # struct Db; impl Db { async fn save(&self, _: &str) -> Result<(), std::io::Error> { Ok(()) } }
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (mesh, db) = (weft::Mesh::standalone("shop").start().await?, Db);
     /// let users = mesh.cache::<String>("users")?;
-    /// let write = users.begin_write("ann").await?; // first,
-    /// db.save("Ann").await?; // then the source; if this fails, the write is dropped and invalidates,
-    /// write.insert("Ann".to_owned()); // then the cache
+    /// let write = users.begin_write("ann").await?;
+    /// db.save("Ann").await?; // On error, `write` is dropped and invalidates the key.
+    /// write.insert("Ann".to_owned());
     /// assert_eq!(users.get("ann").as_deref(), Some("Ann"));
     /// # Ok(()) }
     /// ```
     ///
-    /// **What holds.** When all writes have ended and their records have arrived, no peer holds a value
-    /// that is older than the source's, in whatever order writers on any peers committed and ended.
-    /// Until then a peer may still serve what it held before. Of writes of one key that overlap on
-    /// one peer, the first to end is stored and the others only invalidate; so does a write that
-    /// another peer's record overtakes. All who change the source must write like this, or call
-    /// [`invalidate`](Self::invalidate) after the change.
+    /// # Guarantees
     ///
-    /// A write holds a place in the publish queue. At most half of the places can be held so: beyond
-    /// it, begin fails with [`PublishError::TooManyWrites`] and does not wait, since it would wait for
-    /// the application itself.
+    /// Once all writes have ended and their invalidations have arrived, no peer has a value older
+    /// than the source's, whatever order the writers committed and finished in. Until then, a peer
+    /// may serve its previous value. This requires all code that changes the source to use a write,
+    /// or to call [`invalidate`](Self::invalidate) after the change.
+    ///
+    /// If writes of one key overlap on one peer, the first to end stores its value and the others
+    /// only invalidate. A write also only invalidates if another peer's invalidation of the key
+    /// arrives while it is in flight.
+    ///
+    /// # Errors
+    ///
+    /// Each in-flight write occupies a slot in the publish queue, and writes may occupy at most
+    /// half of the slots. Beyond that, beginning a write fails with
+    /// [`PublishError::TooManyWrites`], because waiting for the application's own writes could
+    /// deadlock. See [`BeginWrite`] for the other errors.
+    #[doc(alias("insert", "put", "set"))]
     pub fn begin_write<K: AsRef<[u8]>>(&self, key: K) -> BeginWrite<'_, V, K> {
         BeginWrite::new(&self.shared, key)
     }
 
-    /// Changes the source and then the cache: [`begin_write`](Self::begin_write), `change`, and
-    /// [`insert`](Write::insert) of what it returns, which is returned here as well.
+    /// Updates the source by calling `change`, then caches and returns the new value.
+    ///
+    /// This is shorthand for [`begin_write`](Self::begin_write), `change` and [`Write::insert`].
+    /// If `change` panics or this future is dropped while it runs, the key is invalidated on all
+    /// peers.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # struct Db; impl Db { async fn save(&self, _: &str) -> Result<(), std::io::Error> { Ok(()) } }
@@ -344,9 +384,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// ```
     ///
     /// # Errors
-    /// [`WriteError::Source`] with the error of `change`: the key was invalidated everywhere, as it is
-    /// when `change` panics or this future is dropped. [`WriteError::Publish`] when the write could not
-    /// begin: `change` was not called.
+    ///
+    /// - [`WriteError::Publish`] if the write could not begin. `change` was not called.
+    /// - [`WriteError::Source`] if `change` failed. The key was invalidated on all peers.
     pub async fn write_through<K, F, L, E>(&self, key: K, change: F) -> Result<V, WriteError<E>>
     where
         K: AsRef<[u8]>,

@@ -1,4 +1,4 @@
-//! Invalidations of many values at once: what they drop here and elsewhere, and what they say.
+//! Tests of invalidation by tag, prefix and pattern: local effects and published records.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! While too many values wait for their drop, whoever gives one drops it himself: when all else is done.
+//! Tests of a full drop backlog: the caller drops the rejected value, at the end of the call.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;

@@ -1,4 +1,4 @@
-//! Groups and transactions: what is stored and published as one, what is refused, and what threads see.
+//! Tests of group writes and transactions: atomicity, rejections and concurrent visibility.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -119,7 +119,7 @@ fn a_transaction_whose_condition_does_not_hold_changes_nothing_and_says_what_the
     );
     assert_eq!(
         conflict("ann").to_string(),
-        "the condition on key \"ann\" does not hold: it has another version"
+        "transaction conflict on key \"ann\": it has another version"
     );
     let second = version("ann").unwrap();
     let heavy = changes(second).put("dan", 11).commit();

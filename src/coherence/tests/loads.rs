@@ -1,4 +1,4 @@
-//! Loads: who runs one, who shares it, who begins another, and what is left when callers give up.
+//! Tests of single-flight loads: sharing, restarting and cancellation.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -1,4 +1,4 @@
-//! Policies of keys: which one holds, what stays here, what changes later.
+//! Tests of per-key policies: precedence, local keys and run-time changes.
 
 use super::*;
 

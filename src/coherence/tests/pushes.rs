@@ -1,4 +1,4 @@
-//! Values that travel with their change.
+//! Tests of pushed values (write-update).
 
 use std::sync::mpsc;
 

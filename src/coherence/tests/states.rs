@@ -1,4 +1,4 @@
-//! Coherence states follow what happens to a key, by the table of transitions.
+//! Tests of coherence states and their allowed transitions.
 
 use futures_util::FutureExt as _;
 use proptest::prelude::*;

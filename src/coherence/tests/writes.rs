@@ -1,4 +1,4 @@
-//! Writes and invalidations: what is stored here, what is published, who waits.
+//! Tests of writes and invalidations: local effects, published records and backpressure.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicUsize;
