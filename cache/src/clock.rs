@@ -1,14 +1,12 @@
-//! Time as the cache sees it.
+//! The clock for expiry checks, which combines a coarse and a precise system clock.
 //!
-//! Whether an entry has expired is decided by who reads it, with a clock that he reads himself: no
-//! thread has to be alive, or on time, for a value to expire. The exact clock takes longer than the
-//! look-up. So readers ask the system's coarse clock, which moves every few milliseconds, and only
-//! the first of them to see it move asks the exact one, and tells the others.
+//! Each reader checks expiry itself, so expiry does not depend on a background thread. Reading the
+//! precise clock costs more than a lookup. Readers therefore use the coarse clock, which ticks
+//! every few milliseconds, and the first reader to see a tick reads and publishes the precise time.
 //!
-//! The coarse clock alone would not do: it stands still while the machine is suspended, and for longer
-//! than its period where a virtual machine's processor that should move it does not run. The exact
-//! one is the time since the system's boot, which goes on through all that and through a stopped
-//! process. So whoever finds an entry that is soon to expire asks it himself.
+//! The coarse clock alone is not enough: it stops while the host is suspended, and can stall when
+//! the virtual CPU that updates it is not scheduled. The precise boot-time clock advances in both
+//! cases and while the process is stopped, so a reader consults it for any entry close to expiry.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,18 +44,20 @@ impl Tick {
     }
 }
 
-/// Where exact time comes from: nanoseconds since the system's boot. By default the system's own
-/// clock, called without a detour, since bounded reads ask it for every hit.
+/// A source of precise time, in nanoseconds since boot.
+///
+/// The default calls the system clock without indirection, because bounded reads use it on every
+/// hit.
 #[derive(Clone, Default)]
 pub struct TimeSource(Option<Arc<dyn Fn() -> u64 + Send + Sync>>);
 
 impl TimeSource {
-    /// Time as `now` tells it; it must never go back.
+    /// Creates a source from a function, which must be monotonic.
     pub fn new(now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(now)))
     }
 
-    /// This moment.
+    /// Returns the current time.
     #[inline]
     pub fn now(&self) -> BootTime {
         match &self.0 {

@@ -1,4 +1,4 @@
-//! An entry as a reader sees it.
+//! Borrowed, read-only view of a cache entry.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use super::clock::{Clock, Tick};
 use super::meta::Version;
 use super::raw::NodeRef;
 
-/// An entry of a cache, borrowed for as long as it is read.
+/// A borrowed view of a cache entry.
 ///
-/// Nothing is copied and nothing is locked; while it is borrowed, no memory of the process's caches
-/// is freed.
+/// Reading an entry copies nothing and takes no lock. Keep the borrow short: while it lasts, no
+/// cache in the process can reclaim the memory of removed entries.
 pub struct Entry<'a, V> {
     node: NodeRef<'a, V>,
     clock: &'a Clock,
@@ -21,29 +21,33 @@ impl<'a, V> Entry<'a, V> {
         Self { node, clock }
     }
 
-    /// The value.
+    /// Returns the value.
     #[inline]
     #[must_use]
     pub fn value(&self) -> &'a V {
         self.node.value()
     }
 
-    /// The key.
+    /// Returns the key.
     #[inline]
     #[must_use]
     pub fn key(&self) -> &'a [u8] {
         self.node.key()
     }
 
-    /// How long ago its load or its write began, to some 20 ms. `None` for a value that is shown although it was
-    /// invalidated [softly](super::Store::soften).
+    /// Returns the time since the entry's load or write began, with a resolution of about 20 ms.
+    ///
+    /// Returns `None` for a stale value that is served after a soft invalidation.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
         let filled = (self.node.expires() != Tick::STALE).then(|| self.node.filled().nanos())?;
         Some(Duration::from_nanos(self.clock.nanos().saturating_sub(filled)))
     }
 
-    /// Whether this part of its time to live has passed, from its load or its write on. `false` if it has none.
+    /// Returns `true` if the fraction `part` (0 to 1) of the entry's time to live has elapsed.
+    ///
+    /// Time is measured from the start of its load or write. Returns `false` if the entry has no
+    /// time to live.
     #[must_use]
     pub fn has_passed(&self, part: f32) -> bool {
         let (filled, until) = (self.node.filled(), self.node.until());
@@ -56,7 +60,11 @@ impl<'a, V> Entry<'a, V> {
         self.clock.now_for(Tick(due)).0 >= due
     }
 
-    /// In how long it expires, to some 20 ms; `None` if it does not.
+    /// Returns the time until the entry expires, with a resolution of about 20 ms.
+    ///
+    /// Returns `None` if the entry has no expiry time of its own. The expiry of an attached lease
+    /// is not taken into account.
+    #[doc(alias = "ttl")]
     #[must_use]
     pub fn expires_in(&self) -> Option<Duration> {
         let expires = self.node.expires();
@@ -65,22 +73,24 @@ impl<'a, V> Entry<'a, V> {
         (expires < Tick(u32::MAX - 1)).then(|| Duration::from_nanos(left()))
     }
 
-    /// The number of its key's policy: see [`KeyPolicy`](super::KeyPolicy).
+    /// Returns the number of the key's [`KeyPolicy`](super::KeyPolicy).
     #[doc(hidden)]
     #[must_use]
     pub fn policy(&self) -> u8 {
         self.node.policy()
     }
 
-    /// What can remove it besides its key, as [`EntryMeta`](super::EntryMeta) has it.
+    /// Returns the entry's tags, in the format of [`EntryMeta`](super::EntryMeta).
     #[doc(hidden)]
     #[must_use]
     pub fn tags(&self) -> &'a [u32] {
         self.node.tags()
     }
 
-    /// Which of its key's values this is, for the conditions of a transaction. Only caches that are local
-    /// have versions: elsewhere two values can have the same.
+    /// Returns the entry's version, for use in transaction conditions.
+    ///
+    /// Versions are meaningful only in local caches. In other caches, two values of a key can have
+    /// the same version.
     #[inline]
     #[must_use]
     pub fn version(&self) -> Version {

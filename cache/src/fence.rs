@@ -1,26 +1,27 @@
-//! The fence: a load that began before an invalidation is never stored after it, and an entry that
-//! an invalidation covers is never returned after it.
+//! The fence: a logical clock that orders loads and invalidations.
 //!
-//! Every invalidation takes the next number from a counter and stamps with it the place it hits,
-//! before it removes anything. A load remembers the counter as it begins; its value is stored only
-//! while no stamp over its key is higher.
+//! A load that began before an invalidation is never stored after it, and an entry that an
+//! invalidation covers is never returned after it.
 //!
-//! | place | stamped by | entries that are there |
+//! Every invalidation takes the next number from a counter and stamps its target with that number
+//! before it removes anything. A load reads the counter when it begins, and its value is stored
+//! only if no stamp that covers its key is higher.
+//!
+//! | Target | Stamped by | Existing entries |
 //! | --- | --- | --- |
-//! | a bucket of hashes | an invalidation of a key, or a write | are removed under the same lock |
-//! | an area: a shard of the hash, as the core cuts it | a flush; all areas, by a clear | are dead at once |
-//! | a tag, and its bucket | an invalidation of a tag | are dead at once |
-//! | a prefix, or a pattern | an invalidation of it | are dead at once |
+//! | Hash bucket | A key invalidation or a write | Removed under the same lock |
+//! | Area (a protocol hash shard) | A flush; a clear stamps all areas | Dead at once |
+//! | Tag and its bucket | A tag invalidation | Dead at once |
+//! | Prefix or pattern | Its invalidation | Dead at once |
 //!
-//! Stamps of hash buckets are written and compared under the lock of the shard that holds the
-//! bucket's entries (see `store`). So a fill and a removal of one key have an order: a fill that
-//! comes first is removed, one that comes second sees the stamp. The other stamps are written under
-//! one lock, which readers seldom take: an entry carries the number it was born with, readers
-//! compare, and a sweep brings the memory back.
+//! Hash bucket stamps are written and compared under the lock of the bucket's shard (see `store`).
+//! This orders a fill and a removal of one key: an earlier fill is removed, and a later fill sees
+//! the stamp. The other stamps are written under one lock that readers rarely take. Each entry
+//! carries the number it was created with, readers compare it, and a sweep reclaims the memory.
 //!
-//! What is dead is told exactly, by its area, tags and key (see `unswept`); a sweep that has ended
-//! settles it, and from then on nobody compares. Loads are compared with buckets: two keys, or tags,
-//! of one bucket cost a refused fill, and never a stale hit.
+//! Existing entries are matched exactly by area, tags and key (see `unswept`), until a completed
+//! sweep makes the comparison unnecessary. Loads are matched by bucket, so a collision between two
+//! keys or tags causes a rejected fill, never a stale hit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,9 +50,9 @@ const BUCKET_SHIFT: u32 = 32;
 /// that end up with tags. For entries they only tell that there is no need to look closer.
 const TAG_BUCKETS: usize = if INTERLEAVED { 4 } else { 1 << 16 };
 
-/// A fill that may be stored: what the counter said when its load began.
+/// The fence's counter at the start of a load or write, used to detect later invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "a load begins with its ticket"]
+#[must_use = "the ticket is needed to store the result of the load or write"]
 pub struct Ticket {
     pub(super) n0: u64,
     /// When that was, in nanoseconds since the cache was made, if its policy asks.
@@ -59,7 +60,8 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Of a load that began earlier, in a cache that had applied what this one has by now.
+    /// Backdates the ticket, for a load that began `by` earlier in a cache that had applied every
+    /// invalidation this cache has applied so far.
     pub const fn earlier(self, by: Duration) -> Self {
         // Truncation: that many years are the beginning.
         Self { began: self.began.saturating_sub(by.as_nanos() as u64), ..self }

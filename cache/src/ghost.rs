@@ -1,7 +1,7 @@
-//! What newcomers were evicted lately: fingerprints of their hashes, in a table of fixed size.
+//! Ghost cache: a fixed-size table with fingerprints of keys recently evicted from probation.
 //!
-//! A key that comes back while it is remembered was evicted too early. Forgetting one costs little,
-//! and so does taking one key for another.
+//! A key that returns while it is in the table was evicted too early. Lost fingerprints and false
+//! positives affect only the hit rate.
 
 use super::raw::Zeroed;
 

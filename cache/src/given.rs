@@ -1,11 +1,11 @@
-//! Values of the application, from when they are given to a cache until they are in it, or refused.
+//! Ownership of application values until the cache stores or rejects them.
 //!
-//! A value's `Drop` may be code of the application. A call that takes a value wraps it here first: then
-//! it is dropped by the thread for that, whichever way the call ends, a panic included, and not while
-//! the caller holds what the value's `Drop` may want.
+//! A value's `Drop` may run application code that needs a lock the caller holds. A call that takes
+//! a value therefore wraps it first, so that it is dropped on the drop thread however the call
+//! ends, including by a panic.
 //!
-//! When too many wait for that thread, none is stored, and whoever gives one drops it himself: as the
-//! last step of his call, by [`Held`], so that whatever it does finds everything else done.
+//! When the drop thread's backlog is full, nothing is stored and the caller drops the value itself.
+//! [`Held`] makes that the last step of the call, after all other work is complete.
 
 use std::any::TypeId;
 use std::mem::{self, needs_drop};
@@ -16,8 +16,10 @@ use super::settings::Weigher;
 use super::store::{Shards, Store, lock};
 use crate::sync::{ask_again_for_threads, drop_store_later, quietly, stores_leaving};
 
-/// Whether to drop a value may run code of the application. It does not for what owns nothing, nor
-/// for these types of the standard library, which only give memory back.
+/// Returns `true` if dropping a `V` may run application code.
+///
+/// Returns `false` for types that need no drop, and for known standard library types that only
+/// free memory.
 pub fn is_foreign<V: 'static>() -> bool {
     let known = [
         TypeId::of::<String>(),
@@ -36,29 +38,29 @@ pub fn is_foreign<V: 'static>() -> bool {
 /// tenth of a millisecond's work. He may be the mesh's loop.
 const RETIRED_AT_ONCE_MAX: usize = 1 << 10;
 
-/// Why a value was not stored.
+/// The reason a value was not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotStored {
-    /// It weighs more than the whole store may.
+    /// The value alone exceeds the store's weight limit.
     TooHeavy {
-        /// What it weighs.
+        /// The value's weight.
         weight: u32,
-        /// What all may weigh together.
+        /// The store's maximum total weight.
         max: u64,
     },
-    /// An invalidation, or another write, came after the load or the write began.
+    /// An invalidation or another write arrived after the load or write began.
     Overtaken,
-    /// More than [`TAGS_MAX`](super::TAGS_MAX).
+    /// The entry has more than [`TAGS_MAX`](super::TAGS_MAX) tags.
     TooManyTags {
-        /// How many it has.
+        /// The number of tags.
         tags: usize,
     },
-    /// A tag is empty, or longer than there can be: nothing could invalidate it elsewhere.
+    /// A tag is empty or too long, so other peers could not invalidate it.
     TagLength {
-        /// In bytes.
+        /// The tag's length, in bytes.
         len: usize,
     },
-    /// A lease that it was to hang on is not alive, or was not when the load or the write began.
+    /// A lease of the entry is not active, or was not active when the load or write began.
     NoLease,
 }
 
@@ -75,7 +77,7 @@ impl From<TooHeavy> for NotStored {
 }
 
 /// A value on its way into a cache. If it is not stored, its `Drop` runs on the thread for that.
-#[must_use = "it is on its way into a cache"]
+#[must_use = "the value has not been stored yet"]
 pub(super) struct Given<'a, V: Send + Sync + 'static> {
     value: Option<V>,
     /// What it weighs, once that is known.
@@ -107,21 +109,22 @@ impl<V: Send + Sync + 'static> Drop for Given<'_, V> {
     }
 }
 
-/// A value in our hands that the cache does not take: one that was loaded, or one that is refused.
-/// It is dropped by the thread for that, or, when too many wait, with this. So let this be the last that
-/// a call drops.
+/// Owns a loaded or rejected value that is not being stored.
+///
+/// Dropping it sends the value to the drop thread, or drops the value in place if that thread's
+/// backlog is full. It should therefore be the last thing that a call drops.
 pub struct Held<V: Send + Sync + 'static> {
     value: Option<V>,
     garbage: Garbage<V>,
 }
 
 impl<V: Send + Sync + 'static> Held<V> {
-    /// The value, to be looked at.
+    /// Returns a reference to the value.
     pub fn value(&self) -> &V {
         self.value.as_ref().expect("invariant: it is there until it is taken")
     }
 
-    /// The value, for the caller, whose own it is again.
+    /// Returns the value, transferring ownership to the caller.
     pub fn into_value(mut self) -> V {
         self.value.take().expect("invariant: it is there until it is taken")
     }
@@ -140,12 +143,13 @@ impl<V: Send + Sync + 'static> Drop for Held<V> {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Whether too many values wait to be dropped. Then none is to be stored: see [`Held`].
+    /// Returns `true` if too many values are waiting to be dropped. The caller must then store
+    /// nothing. See [`Held`].
     pub fn is_clogged(&self) -> bool {
         self.garbage.is_clogged()
     }
 
-    /// Takes care of a value that is not on its way into the cache.
+    /// Wraps a value that will not be stored, so that it is dropped safely.
     pub fn hold(&self, value: V) -> Held<V> {
         Held { value: Some(value), garbage: self.garbage.clone() }
     }
@@ -156,8 +160,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         NotStored::Overtaken
     }
 
-    /// Has all that it holds of the application, or that takes long to free, dropped by the thread for
-    /// that. To be called as it is dropped, which may happen on any thread.
+    /// Sends the store's application values and large allocations to the drop thread. Call this
+    /// when dropping the store, which may happen on any thread.
     pub fn retire(&mut self) {
         if self.garbage.tells() {
             // What went before is told of.

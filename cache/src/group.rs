@@ -1,14 +1,13 @@
-//! Groups: keys that change as one, and look-ups of several keys that see all of such a change or
-//! nothing.
+//! Atomic multi-key writes, invalidations, transactions and reads.
 //!
-//! In: values and removals for several keys. A group of writes is decided by the fence, as a single
-//! write is; a transaction by conditions on what the cache holds. Out: the whole of it, or nothing but
-//! removals, or a refusal that changed nothing.
+//! A multi-key write is validated by the fence, like a single write: it stores all values or
+//! removes all keys. A transaction is validated by conditions on the cached versions: it applies
+//! all changes or none.
 //!
-//! A group is changed under the locks of all its shards, taken in ascending order. A look-up of several keys
-//! takes no lock. It asks before how many groups have ended, and afterwards how many have begun: if that is
-//! the same number, none changed anything meanwhile. Look-ups and removals of single keys know nothing of
-//! all this.
+//! A writer locks all affected shards in ascending order. A multi-key read takes no lock and works
+//! like a seqlock: it loads the count of finished groups before reading, and the count of started
+//! groups afterwards. If they are equal, no group changed anything in between. Single-key reads and
+//! removals do not take part in this protocol.
 
 use weft_proto::id::KeyHash;
 
@@ -27,42 +26,42 @@ use crate::sync::{Guard, INTERLEAVED, MutexGuard, pin};
 /// group follows group does one in a few look-ups meet one.
 const TRIES: usize = if INTERLEAVED { 2 } else { 8 };
 
-/// One key of a group.
+/// A change to one key in an atomic multi-key operation.
 pub struct Change<'a, V> {
     /// The key's hash.
     pub hash: KeyHash,
     /// The key.
     pub key: &'a [u8],
-    /// What it has from now on; `None` removes it.
+    /// The new value, or `None` to remove the key.
     pub value: Option<V>,
 }
 
-/// What a key has to have for a transaction to be done.
+/// A precondition of a transaction: the version that a key must have.
 #[derive(Clone, Copy, Debug)]
 pub struct Condition<'a> {
     /// The key's hash.
     pub hash: KeyHash,
     /// The key.
     pub key: &'a [u8],
-    /// The version of its entry; `None` if there is to be none.
+    /// The expected version, or `None` if the key must be absent.
     pub version: Option<Version>,
 }
 
-/// Why a transaction was not done. Nothing was changed.
+/// The reason a transaction did not commit. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotCommitted {
     /// A condition does not hold.
     Condition {
-        /// Its place among all.
+        /// The index of the failed condition.
         place: usize,
-        /// The version that its key has.
+        /// The key's actual version, or `None` if it is absent.
         found: Option<Version>,
     },
     /// See [`NotStored::TooHeavy`].
     TooHeavy {
-        /// What the value weighs.
+        /// The value's weight.
         weight: u32,
-        /// What all may weigh together.
+        /// The store's maximum total weight.
         max: u64,
     },
 }
@@ -126,8 +125,8 @@ struct Weighed<'a, V: Send + Sync + 'static> {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Gives the entry of each key to `read`, in their order. What a group changed is there whole, or not
-    /// at all.
+    /// Looks up several keys in order, and calls `read` with each entry found. The results reflect
+    /// either all or none of each atomic multi-key change.
     pub fn with_all<R>(
         &self,
         keys: &[(KeyHash, &[u8])],
@@ -170,7 +169,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         find()
     }
 
-    /// An invalidation of several keys that is seen as one.
+    /// Invalidates several keys atomically.
     pub fn remove_all(&self, hashes: &[u64]) {
         if !self.is_here() {
             return self.apply(hashes);
@@ -182,11 +181,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.groups.as_one(|| hashes().for_each(|hash| shards.remove(hash, mark)));
     }
 
-    /// The end of a group of writes that began, with `ticket`, before their source changed: stores all
-    /// values, unless anything over one of the keys came since. Then all keys are removed.
+    /// Completes a multi-key write atomically. Take `ticket` before changing the source.
     ///
     /// # Errors
-    /// [`NotStored`]: all keys were invalidated.
+    /// Returns [`NotStored`] if a value was rejected, for example because its key was invalidated
+    /// or written after `ticket` was taken. All keys are then invalidated.
     pub fn write_all(
         &self,
         ticket: Ticket,
@@ -221,12 +220,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         Ok(())
     }
 
-    /// Does all changes if all conditions hold, with nothing in between. For a store whose entries have
-    /// [versions](super::Settings::has_versions). Returns the version of what was stored. Not to be
-    /// called [while](Self::is_clogged) too many values wait to be dropped.
+    /// Atomically applies all changes if all conditions hold, and returns the new version.
+    ///
+    /// The store must have [versions](super::Settings::has_versions). Do not call this while
+    /// [`is_clogged`](Self::is_clogged) returns `true`.
     ///
     /// # Errors
-    /// [`NotCommitted`]: nothing was changed.
+    /// Returns [`NotCommitted`] if a condition fails or a value is too heavy. Nothing is changed.
     pub fn commit(
         &self,
         conditions: &[Condition<'_>],

@@ -1,42 +1,43 @@
-//! How fresh the caches provably are: one word that every bounded read compares with.
+//! The freshness watermark (horizon) that every bounded-staleness read checks.
 //!
-//! In: what the loop has proven, as a moment on the operating system's boot-time clock. Out: that
-//! moment, to readers on any thread. How it is proven is none of this file's business.
+//! The network loop publishes the watermark as one atomic word, a time on the operating system's
+//! boot-time clock. `weft-proto` computes it.
 //!
-//! A reader loads the horizon *before* it looks an entry up: all that was issued before that moment
-//! is then applied already, so that an entry found afterwards has outlived it. The other way round
-//! the loop could apply a record in between and make an old entry look fresh.
+//! A reader loads the horizon *before* it looks up an entry. Every invalidation issued before that
+//! time is already applied, so an entry found afterwards has survived them all. In the reverse
+//! order, the loop could apply a record between the two steps and make an old entry look fresh.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
 
-/// A moment on the boot-time clock of this host, in nanoseconds since it was started. The clock
-/// goes on while a process is stopped and, on Linux, while the host is suspended.
+/// A time on the host's boot-time clock, in nanoseconds since boot.
+///
+/// The clock advances while a process is stopped and, on Linux, while the host is suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(u64);
 
 impl BootTime {
-    /// Before everything: no proof, and no fill, is as old.
+    /// The earliest time, before any freshness proof or fill.
     pub const ZERO: Self = Self(0);
 
-    /// What a lost horizon says. No clock does: that nanosecond is over before anything runs.
+    /// The sentinel value of a lost horizon. No running process can observe it on a clock.
     pub const NEVER: Self = Self(1);
 
-    /// The moment so many nanoseconds after the host was started.
+    /// Creates the time `nanos` nanoseconds after boot.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the host was started.
+    /// Returns the nanoseconds since boot.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// Now. Costs about 20 ns: no system call on Linux.
+    /// Returns the current time, without a system call.
     #[cfg(target_os = "linux")]
     #[inline]
     #[must_use]
@@ -46,8 +47,8 @@ impl BootTime {
         Self(seconds * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0))
     }
 
-    /// Now, counted from when this process first asked. Whether it goes on while the host is
-    /// suspended depends on the system.
+    /// Returns the current time, measured from the first call in this process. Whether it advances
+    /// while the host is suspended depends on the operating system.
     #[cfg(not(target_os = "linux"))]
     #[must_use]
     pub fn now() -> Self {
@@ -57,15 +58,18 @@ impl BootTime {
         Self(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX).saturating_add(1))
     }
 
-    /// How long ago `earlier` was; zero if it lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub const fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Up to which moment everything that the mesh issued is applied to the caches of this process.
-/// Moves forward only, until it is lost for good.
+/// A freshness watermark: every invalidation issued in the mesh before this time has been applied
+/// to this process's caches.
+///
+/// It only advances, until it is permanently [lost](Self::lose).
+#[doc(alias = "watermark")]
 #[derive(Debug)]
 pub struct Horizon {
     /// On a cache line of its own: read on each bounded hit, written a few times a second.
@@ -73,32 +77,32 @@ pub struct Horizon {
 }
 
 impl Horizon {
-    /// Nothing is proven yet.
+    /// Creates a horizon with no freshness proven yet.
     pub const fn unproven() -> Self {
         Self { word: CachePadded::new(AtomicU64::new(0)) }
     }
 
-    /// There is nobody else whose writes could be missed: always fresh.
+    /// Creates a horizon that is always fresh, for a process that has no peers.
     pub const fn alone() -> Self {
         Self { word: CachePadded::new(AtomicU64::new(u64::MAX)) }
     }
 
-    /// Everything issued before `moment` is applied. An earlier moment than the present one has no
-    /// effect.
+    /// Advances the horizon to `moment`. Has no effect if the horizon is already later.
     pub fn advance(&self, moment: BootTime) {
         // Pairs with the load in `proven`: a reader of the moment sees what was applied before it.
         self.word.fetch_max(moment.0, Ordering::Release);
     }
 
-    /// Nothing will be proven any more: what would have to be applied no longer arrives. Every bounded
-    /// read misses from here on.
+    /// Marks the horizon as permanently lost because invalidations no longer arrive. Every later
+    /// bounded read misses.
     pub fn lose(&self) {
         self.word.store(BootTime::NEVER.0, Ordering::Release);
     }
 
-    /// The moment before which everything is applied; [`BootTime::ZERO`] while nothing is proven, and
-    /// [`BootTime::NEVER`] once nothing will be.
-    /// To be asked before the look-up whose result it shall vouch for.
+    /// Returns the watermark: [`BootTime::ZERO`] before the first proof, and [`BootTime::NEVER`]
+    /// once the horizon is lost.
+    ///
+    /// Call this before the lookup whose freshness it is to establish.
     #[inline]
     pub fn proven(&self) -> BootTime {
         // Pairs with `advance`, and keeps the look-up that follows from moving before it.

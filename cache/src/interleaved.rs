@@ -1,9 +1,8 @@
-//! What `sync` gives the cache, on primitives whose order a scheduler decides, and with an
-//! epoch that ends as early as it may.
+//! Test replacement for `sync`: scheduler-controlled primitives and eager memory reclamation.
 //!
-//! A guard is a number. What is deferred waits for the guards that are held at that moment, no
-//! others, and runs as the last of them is dropped. So a reader that follows a pointer without a
-//! guard, or after it, finds memory that was freed, if any order of steps allows it.
+//! Deferred work waits only for the guards held when it was deferred, and runs as soon as the last
+//! of them is dropped. If any interleaving lets a reader follow a pointer without a guard, the
+//! reader finds freed memory.
 
 #![expect(
     missing_docs,
@@ -21,7 +20,7 @@ pub use shuttle::sync::{Mutex, MutexGuard, PoisonError};
 use shuttle::thread::{ThreadId, current};
 pub use shuttle::thread_local;
 
-/// See `sync`.
+/// Always `true` in this module: a test scheduler controls the interleavings.
 pub const INTERLEAVED: bool = true;
 
 type Deferred = Box<dyn FnOnce()>;
@@ -39,7 +38,7 @@ std::thread_local! {
     static EPOCH: RefCell<Epoch> = RefCell::default();
 }
 
-/// While it is held, nothing is freed that could be read at its making.
+/// An epoch guard. Memory that was reachable when it was created is not freed until it is dropped.
 pub struct Guard(u64);
 
 pub fn pin() -> Guard {
@@ -51,7 +50,8 @@ pub fn pin() -> Guard {
 }
 
 impl Guard {
-    /// Nobody counts for himself: here a count is two steps.
+    /// Returns an index that selects a shared counter stripe, because an unshared increment takes
+    /// two steps under the scheduler.
     pub const fn thread(&self) -> usize {
         usize::MAX
     }
@@ -63,7 +63,7 @@ impl Guard {
         });
     }
 
-    /// Nothing waits for company here.
+    /// Does nothing, because deferred work is not batched here.
     pub const fn collect(&self) {}
 }
 
@@ -98,7 +98,7 @@ pub fn drop_later(load: impl Send + 'static) {
     LEFT.with_borrow_mut(|left| left.push(Box::new(load)));
 }
 
-/// As the dropping thread does. Returns whether there was anything.
+/// Drops pending values, as the drop thread would. Returns `true` if there were any.
 pub fn drop_left() -> bool {
     let left = LEFT.take();
     let any = !left.is_empty();
@@ -108,15 +108,15 @@ pub fn drop_left() -> bool {
     any
 }
 
-/// Whether this thread is in [`drop_left`].
+/// Returns `true` if this thread is inside [`drop_left`].
 pub fn is_dropping() -> bool {
     DROPPING.get() == Some(current().id())
 }
 
-/// What values panic with on purpose.
+/// The payload of a deliberate panic in a test value.
 pub struct OnPurpose;
 
-/// Any other panic is for the test to see.
+/// Runs `run` and catches [`OnPurpose`] panics. Other panics reach the test.
 pub fn quietly(run: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(run))
         && !panic.is::<OnPurpose>()
@@ -125,7 +125,7 @@ pub fn quietly(run: impl FnOnce()) {
     }
 }
 
-/// Wakers of tests don't panic.
+/// Clones the waker. Test wakers do not panic, so they need no wrapper.
 pub fn contained(waker: &Waker) -> Waker {
     waker.clone()
 }
@@ -134,15 +134,15 @@ pub fn drop_store_later(load: impl Send + 'static) {
     drop_later(load);
 }
 
-/// None is refused.
+/// Does nothing, because thread creation never fails here.
 pub const fn ask_again_for_threads() {}
 
-/// Too few to matter.
+/// Stub for the number of stores waiting to be dropped, which tests do not track.
 pub const fn stores_leaving() -> usize {
     0
 }
 
-/// Nobody forks.
+/// Stub for fork detection. Tests never fork.
 #[derive(Clone, Copy)]
 pub struct Home;
 
@@ -156,7 +156,7 @@ impl Home {
     }
 }
 
-/// A queue, by a lock.
+/// A mutex-based replacement for the lock-free queue.
 pub struct SegQueue<T>(Mutex<VecDeque<T>>);
 
 impl<T> SegQueue<T> {
@@ -173,7 +173,7 @@ impl<T> SegQueue<T> {
     }
 }
 
-/// Before a run: forgets what a run that failed may have left.
+/// Clears any state left by a failed run. Call this before each run.
 pub fn reset() {
     let stale = EPOCH.take();
     // Not run: it belongs to stores that are gone.
@@ -182,7 +182,7 @@ pub fn reset() {
     DROPPING.set(None);
 }
 
-/// After a run: whether nobody holds a guard and nothing waits.
+/// Returns `true` if no guard is held and no deferred work is pending. Check this after each run.
 pub fn is_quiet() -> bool {
     EPOCH.with_borrow(|epoch| epoch.held.is_empty() && epoch.deferred.is_empty())
 }

@@ -1,14 +1,11 @@
-//! Leases: tags with a lifetime. What hangs on one is dead once nobody has kept it alive for so long,
-//! whatever threads do: who reads an entry looks at its leases.
+//! Leases: tags that expire unless they are renewed.
 //!
-//! In: names, lifetimes, and the clock. Out: a tag for what is to hang on a lease, and whether that holds.
+//! Readers check an entry's leases themselves, so attached entries expire on time without a
+//! background thread. Expired leases are noticed by readers and by the next renewal of any lease.
 //!
-//! Each lease that is alive has a place of two words: when it ends, and the fence's number when this life of
-//! it began. The tag is the number of the place. An entry that is older than the life that it finds there
-//! belonged to one that is over, of this lease or of another; it stays dead. So a place can be given to the
-//! next lease at once, though entries of the last one are still in the table.
-//!
-//! What ends by itself is noticed where it matters: by readers, and by who keeps the next lease alive.
+//! Each active lease has a two-word slot: its expiry, and the fence number at which it was granted.
+//! Its tag is the slot's index. An entry older than the grant in its slot belonged to an expired
+//! lease and stays dead, so a slot can be reused while such entries are still in the table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +21,8 @@ use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::{INTERLEAVED, Mutex, MutexGuard, PoisonError};
 
-/// Leases of one cache that are alive at a time: as many sessions as a large service has on one peer, and
-/// 24 MiB if all have the longest names.
+/// Maximum number of active leases in one cache. Sized for the sessions of a large service on one
+/// peer, and takes 24 MiB if all names have the maximum length.
 pub const LEASES_MAX: usize = if INTERLEAVED { 2 } else { 1 << 16 };
 /// Leases that are forgotten by a call, at most, since they have ended: more than come with it, and some ten
 /// microseconds' work. The caller may be the mesh's loop.
@@ -33,12 +30,12 @@ const FORGOTTEN_PER_CALL: usize = 64;
 /// In a tag: the rest of it is the number of a place. Tags that are hashes have 31 bits.
 const LEASE: u32 = 1 << 31;
 
-/// Why a lease is not kept alive. Nothing was changed.
+/// The reason a lease was not granted or renewed. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRefused {
-    /// No such lease is alive, and no lifetime was given to begin one with.
+    /// The lease is not active, and no lifetime was given to grant it.
     Unknown,
-    /// [`LEASES_MAX`] others are alive.
+    /// The cache already has [`LEASES_MAX`] active leases.
     Full,
 }
 
@@ -68,7 +65,7 @@ pub(super) struct Leases {
     refused: AtomicU64,
 }
 
-/// Whether a tag is that of a lease. An entry has these first.
+/// Returns `true` if the tag refers to a lease. Lease tags come first in an entry's tags.
 pub const fn is_lease(tag: u32) -> bool {
     tag & LEASE != 0
 }
@@ -191,12 +188,14 @@ impl Table {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Keeps a lease alive for `lifetime` from now on, in true time, and begins it if it is over or new. Without
-    /// a lifetime it gets the one that it had last. It never ends earlier than it would have. Returns the
-    /// lifetime.
+    /// Grants or renews a lease for `lifetime` of real time from now, and returns the lifetime.
+    ///
+    /// With `None`, an active lease is renewed for its previous lifetime. A renewal never shortens
+    /// a lease.
     ///
     /// # Errors
-    /// See [`LeaseRefused`]; in a fork no lease is known.
+    /// Returns [`LeaseRefused`] if the lease is unknown and has no lifetime, or if too many leases
+    /// are active. In a forked child, every lease is unknown.
     pub fn keep_lease(
         &self,
         name: &[u8],
@@ -208,7 +207,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.leases.keep(name, lifetime, &self.clock, || self.next_life())
     }
 
-    /// Ends a lease: all that hangs on it is dead when this returns.
+    /// Revokes a lease. All attached entries are invalid when this returns.
     pub fn end_lease(&self, name: &[u8]) {
         if !self.is_here() {
             return self.clear();
@@ -216,7 +215,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.leases.end(name);
     }
 
-    /// Ends all leases: what was said of them may have been missed.
+    /// Revokes all leases. Used when lease records may have been missed.
     pub fn end_leases(&self) {
         if !self.is_here() {
             return;
@@ -230,8 +229,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         drop(ended); // perhaps much
     }
 
-    /// The tag of what hangs on a lease, for a load or a write that began with `ticket`. `None` unless the
-    /// lease is alive, and was then: what was read before may be what its last life ended for.
+    /// Returns the tag that attaches a value to a lease, for the load or write with this `ticket`.
+    ///
+    /// Returns `None` unless the lease has been active since the ticket was taken. A value read
+    /// before the current grant may be one that the previous expiry was meant to invalidate.
     pub fn lease_tag(&self, name: &[u8], ticket: Ticket) -> Option<u32> {
         let Lease { place, .. } = *self.leases.table().by_name.get(name)?;
         self.leases.is_alive(place, ticket.n0, &self.clock).then_some(LEASE | place)

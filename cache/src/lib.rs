@@ -1,32 +1,39 @@
-//! The in-process cache: one [`Store`] for each namespace, bounded, and fenced against late fills.
+//! Weft's concurrent in-process cache engine.
 //!
-//! In: lookups, writes and fills from application threads, and batches of invalidated hashes from
-//! whoever hears of them. Out: values, and counts. It knows keys as bytes with their hash, and nothing of
-//! meshes, queues or runtimes. Readers never wait; writers wait for the lock of one shard.
+//! This crate is an internal building block of the `weft-mesh` package, and its interface changes
+//! as that package requires. Applications should use `weft::Cache` instead.
 //!
-//! This is a part of [Weft](https://crates.io/crates/weft-mesh) for that alone: what services use is
-//! `weft::Cache`, and the interface here changes as that needs it.
+//! A [`Store`] caches the values of one namespace. It is bounded by entry count and optionally by
+//! weight. Reads are lock-free, and a write locks one shard. Keys are byte strings that the caller
+//! has already hashed. The crate has no networking and needs no async runtime.
 //!
-//! | file | what it holds |
+//! A load takes a [`Ticket`] before it reads its source. If the key is invalidated before the load
+//! finishes, the store rejects the value, so a slow load cannot reinsert stale data. This check is
+//! called the *fence*.
+//!
+//! # Modules
+//!
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `lookup` | what readers do, without a lock |
-//! | `store`, `settings` | everything else, and which step happens under which lock; what it is made with |
-//! | `group` | keys that change as one |
-//! | `fence`, `unswept`, `pattern` | the order of loads and invalidations |
-//! | `lease` | tags with a lifetime |
-//! | `horizon` | how fresh everything provably is |
-//! | `policy` | times of entries that are kept otherwise than the rest |
-//! | `push` | values that come with other peers' changes |
-//! | `shard`, `ghost` | the writing side: what goes where, and what makes room |
-//! | `stale` | soft invalidations |
-//! | `scan`, `removal` | looking at all entries; what is told of those that go |
-//! | `sweep`, `clock` | housekeeping; time |
-//! | `given` | values on their way in, and whose code runs when they are dropped |
-//! | `entry`, `meta` | an entry as a reader sees it; what is known of a value besides the value |
-//! | `stripes`, `stats` | counts of hits and misses; everything that is counted |
-//! | `flight` | one load of a key at a time |
-//! | `sync` | the primitives that all of it stands on; `interleaved` has others in their place, for tests |
-//! | `raw` | entries in shared memory; the only unsafe code |
+//! | `lookup` | Lock-free read path |
+//! | `store`, `settings` | Write path and locking; configuration |
+//! | `group` | Atomic multi-key operations |
+//! | `fence`, `unswept`, `pattern` | Ordering of loads and invalidations; bulk invalidation |
+//! | `lease` | Leases, implemented as tags that expire |
+//! | `horizon` | Freshness watermark for bounded staleness |
+//! | `policy` | Per-key expiry settings |
+//! | `push` | Values pushed by other peers |
+//! | `restore` | Warm restart from a snapshot |
+//! | `shard`, `ghost` | Placement and eviction |
+//! | `stale` | Soft invalidation (stale-while-revalidate) |
+//! | `scan`, `removal` | Iteration; removal notifications |
+//! | `sweep`, `clock` | Background removal of dead entries; time |
+//! | `given` | Ownership of values being inserted, and deferred drops |
+//! | `entry`, `meta` | Borrowed entries; per-entry metadata |
+//! | `stripes`, `stats` | Striped hit and miss counters; statistics |
+//! | `flight` | Single-flight loading |
+//! | `sync` | Synchronisation primitives, which `interleaved` replaces in concurrency tests |
+//! | `raw` | Entry memory shared with lock-free readers; the only unsafe code |
 
 #![deny(unsafe_code)]
 

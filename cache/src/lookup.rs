@@ -1,9 +1,9 @@
-//! Look-ups: the reading side of a store.
+//! The lock-free read path.
 //!
-//! A reader pins itself, finds the bucket of the hash, and follows the one pointer whose tag fits.
-//! It writes nothing, but for a mark that has not reached its maximum and a counter of its thread.
-//! What it finds is returned only if it has not expired, nor a lease that it hangs on, nothing that was
-//! invalidated since covers it, and, where staleness is bounded, it is fresh enough.
+//! A reader pins the epoch, finds the hash's bucket, and follows the pointer whose fingerprint
+//! matches. It writes only a saturating access mark and a per-thread counter. An entry is returned
+//! only if neither it nor an attached lease has expired, no later invalidation covers it, and it is
+//! within the staleness bound, if there is one.
 
 use weft_proto::id::KeyHash;
 
@@ -15,8 +15,9 @@ use super::store::Store;
 use crate::sync::{Guard, pin};
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Gives the entry of a key to `read`, which had better be short: it keeps memory from being
-    /// freed.
+    /// Looks up a key and calls `read` with its entry. Returns `None` on a miss.
+    ///
+    /// Keep `read` short, because it delays memory reclamation.
     #[inline]
     pub fn with<R>(
         &self,
@@ -33,7 +34,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         found.map(|node| read(Entry::new(node, &self.clock)))
     }
 
-    /// As [`with`](Self::with), but counts neither as a hit nor as a miss.
+    /// Like [`with`](Self::with), but does not count a hit or a miss.
     pub fn peek<R>(
         &self,
         hash: KeyHash,

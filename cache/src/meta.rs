@@ -1,21 +1,21 @@
-//! What is known of a value besides the value.
+//! Per-entry metadata: time to live, tags and versions.
 
 use std::time::Duration;
 
 use super::given::NotStored;
 
-/// The most tags of one entry.
+/// Maximum number of tags on one entry.
 pub const TAGS_MAX: usize = 64;
 
-/// How a value is to be kept, beyond its namespace's settings.
+/// Per-entry options that supplement the namespace's settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EntryMeta<'a> {
-    /// How long at most, instead of the namespace's time to live.
+    /// Time to live. Overrides the namespace's time to live.
     pub ttl: Option<Duration>,
-    /// Tags that can remove it, [`TAGS_MAX`] at most: first those of leases, as
-    /// [`Store::lease_tag`](super::Store::lease_tag) gave them, then hashes of 31 bits.
+    /// At most [`TAGS_MAX`] tags that can invalidate the entry. Lease tags from
+    /// [`Store::lease_tag`](super::Store::lease_tag) come first, followed by 31-bit tag hashes.
     pub tags: &'a [u32],
-    /// Why it can't be stored, if the caller knows of a reason.
+    /// If set, the value is not stored and the operation fails with this error.
     pub refused: Option<NotStored>,
 }
 
@@ -29,7 +29,8 @@ impl EntryMeta<'_> {
     }
 }
 
-/// Tells the values apart that a key has had in a cache of this process alone. No two have the same,
-/// also when the key had none in between.
+/// Identifies one value of a key in a local cache, for optimistic concurrency control.
+///
+/// A key never has the same version twice, even if it is removed and inserted again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Version(pub(super) u64);

@@ -1,4 +1,4 @@
-//! Patterns of keys, as an invalidation names many of them at once.
+//! Glob patterns that match keys, for bulk invalidation and key policies.
 
 use std::fmt;
 
@@ -8,8 +8,9 @@ use weft_proto::limits::PATTERN_BYTES_MAX;
 /// Looks at each byte of a key, on average: patterns that are not made for it need two or three.
 const LOOKS: usize = 16;
 
-/// Which keys it matches: `*` stands for any bytes, also none, `?` for one byte, and a backslash makes
-/// the byte after it stand for itself.
+/// A glob pattern that matches keys.
+///
+/// `*` matches zero or more bytes, `?` matches one byte, and a backslash escapes the next byte.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pattern {
     /// What every key begins with.
@@ -25,39 +26,42 @@ enum Step {
     AnyBytes,
 }
 
-/// Why a text is no pattern. Nothing was changed.
+/// The error returned for an invalid key pattern. The operation had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InvalidPattern {
-    /// It is longer than there can be.
-    #[error("a pattern of {len} bytes is too long: at most {max}")]
+    /// The pattern exceeds the maximum length.
+    #[error("pattern of {len} bytes is too long: the limit is {max} bytes")]
     TooLong {
-        /// Its length in bytes.
+        /// Length of the pattern, in bytes.
         len: usize,
-        /// The longest there can be, in bytes.
+        /// Maximum length, in bytes.
         max: usize,
     },
-    /// It begins with a wildcard, or is empty, so that all keys would have to be looked at.
-    #[error("a pattern has to begin with a byte that stands for itself")]
+    /// The pattern is empty or begins with a wildcard, so every key would have to be compared.
+    #[error("invalid pattern: it must begin with a literal character, not `*` or `?`")]
     NoPrefix,
-    /// It ends with a backslash.
-    #[error("a pattern ends with a backslash that has nothing to stand for")]
+    /// The pattern ends with an unescaped backslash.
+    #[error("invalid pattern: trailing backslash; use two backslashes to match a literal one")]
+    Escape,
     Escape,
 }
 
 impl Pattern {
-    /// Whether it matches one key alone, and how many bytes stand for themselves: of two patterns that match a key the
-    /// one with more of it is more special.
+    /// Returns the pattern's specificity: whether it matches exactly one key, and its number of
+    /// literal bytes. Of two patterns that match a key, the one with the greater rank is more
+    /// specific.
     #[must_use]
     pub fn rank(&self) -> (bool, usize) {
         let literal = self.rest.iter().filter(|step| matches!(step, Step::Byte(_))).count();
         (self.rest.is_empty(), self.prefix.len() + literal)
     }
 
-    /// Reads a pattern.
+    /// Parses a pattern.
     ///
     /// # Errors
-    /// [`InvalidPattern`].
+    /// Returns [`InvalidPattern`] if `text` is too long, has no literal prefix or ends with an
+    /// unescaped backslash.
     pub fn new(text: &[u8]) -> Result<Self, InvalidPattern> {
         if text.len() > PATTERN_BYTES_MAX {
             return Err(InvalidPattern::TooLong { len: text.len(), max: PATTERN_BYTES_MAX });
@@ -85,13 +89,15 @@ impl Pattern {
         &self.prefix
     }
 
-    /// Whether it matches all of a key. What takes some times longer than to read both counts as a match:
-    /// too much is dropped, and nobody waits.
+    /// Returns `true` if the pattern matches the whole key.
+    ///
+    /// Backtracking is limited to a multiple of the combined length of key and pattern. A key that
+    /// reaches the limit counts as a match, so the cache over-invalidates instead of stalling.
     pub fn matches(&self, key: &[u8]) -> bool {
         self.compare(key).unwrap_or(true)
     }
 
-    /// The same; `None` for what takes so long.
+    /// Like [`matches`](Self::matches), but returns `None` if the backtracking limit is reached.
     #[must_use]
     pub fn compare(&self, key: &[u8]) -> Option<bool> {
         let Some(key) = key.strip_prefix(&*self.prefix) else { return Some(false) };

@@ -1,8 +1,8 @@
-//! Entries that are kept otherwise than the rest of their cache, since their keys have a policy.
+//! Key policies: expiry settings that override the cache's defaults for some keys.
 //!
-//! In: policies by their numbers, from whoever knows which keys they are for. Out: times, for who stores, reads or
-//! sweeps an entry. An entry knows its policy's number. What is decided as it is stored stays so; the other times are
-//! looked up here, and follow the policy when that changes.
+//! The caller maps keys to policy numbers, and each entry records its number. A [`KeyPolicy`] is
+//! applied once, when the entry is stored. [`Times`] are looked up on each use, so changing them
+//! also affects existing entries.
 
 use std::time::Duration;
 
@@ -16,29 +16,29 @@ use crate::sync::atomic::{AtomicBool, AtomicU64};
 const POLICIES: usize = 1 << u8::BITS;
 const WORDS: usize = 2;
 
-/// How an entry is stored whose key has a policy. What is `None` is as the settings say.
+/// Policy settings applied when an entry is stored. `None` selects the store's setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct KeyPolicy {
-    /// Which policy it is; 0 if the key has none.
+    /// Policy number, or 0 if the key has no policy.
     pub number: u8,
-    /// How long it is kept.
+    /// Time to live.
     pub ttl: Option<Duration>,
-    /// How long its life may become in all, if it grows.
+    /// Upper limit of an adaptive time to live.
     pub ttl_max: Option<Duration>,
-    /// The part of that, 0 to 1, that is taken off at random.
+    /// Largest fraction of the time to live, from 0 to 1, that is subtracted at random.
     pub jitter: Option<f32>,
 }
 
-/// Times that hold for entries which are there already.
+/// Policy settings that also apply to existing entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Times {
-    /// How long an entry is kept that nobody asks for.
+    /// Time to idle: how long an entry is kept without being read.
     pub idle: Option<Duration>,
-    /// How long past its end it can be shown.
+    /// How long after expiry an entry may be served as stale.
     pub grace: Option<Duration>,
-    /// By what its life is multiplied each time that it is found.
+    /// Factor by which each hit multiplies the entry's lifetime.
     pub growth: Option<f32>,
-    /// After which part of its time to live it is to be loaded anew.
+    /// Fraction of the time to live after which the entry should be reloaded.
     pub refresh_ahead: Option<f32>,
 }
 
@@ -121,12 +121,12 @@ impl Policies {
 }
 
 impl<V: Send + Sync + 'static> super::Store<V> {
-    /// Changes the times of a policy, also for entries that are there.
+    /// Sets the times of policy `number`. Existing entries are affected too.
     pub fn set_times(&self, number: u8, times: &Times) {
         self.policies.set(number, times);
     }
 
-    /// See [`Times::refresh_ahead`].
+    /// Returns the [`Times::refresh_ahead`] fraction of policy `number`.
     #[must_use]
     pub fn refresh_ahead(&self, number: u8) -> Option<f32> {
         self.policies.refresh_ahead(number)

@@ -1,11 +1,10 @@
-//! Pushed values: they come with another peer's change of a key, and take the place of an older value.
+//! Push updates: values that arrive with another peer's invalidation and replace an older value.
 //!
-//! In: a key, and the version that its new value has at the source, where versions of one key only rise. Out:
-//! whether the value is wanted here, and then the value stored.
-//!
-//! A value that is here and has a lower version is older, in whatever order changes arrive. One with a greater
-//! version stays. Where nothing is, nothing is stored: the key may have been deleted since, and nobody here would
-//! know. A value that is replaced says how long the new one may stay, as it was current later than the old one.
+//! Each pushed value has a source version, which increases monotonically per key. A cached value
+//! with a lower version is replaced and one with a higher version stays, so arrival order does not
+//! matter. If the key is not cached, nothing is stored, because the key may have been deleted
+//! since. The new value inherits the expiry of the value it replaces, which is safe because it was
+//! current more recently.
 
 use std::cmp::Ordering::{Greater, Less};
 
@@ -17,9 +16,9 @@ use super::given::{Given, NotStored};
 use super::raw::{Fresh, Header};
 use super::store::Store;
 
-/// The right to store a pushed value in the place of the older one that was taken out.
+/// Permission to store a pushed value in place of the older value that was removed.
 #[derive(Clone, Copy, Debug)]
-#[must_use = "the older value is gone"]
+#[must_use = "the older value was removed; pass this to `Store::push` to store the new one"]
 pub struct Replacement {
     ticket: Ticket,
     filled: Tick,
@@ -29,9 +28,11 @@ pub struct Replacement {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// An invalidation of a key whose new value has this version. What is here stays if it is newer, and goes
-    /// otherwise; if it was older, the new value may take its place. Without
-    /// [versions](super::Settings::version_of) it always goes.
+    /// Invalidates a key whose new value has the given source version.
+    ///
+    /// A newer cached value stays, and any other is removed. Returns a [`Replacement`] if the
+    /// removed value was older and had no tags. Without
+    /// [`version_of`](super::Settings::version_of), the entry is always removed.
     pub fn outdate(&self, hash: KeyHash, key: &[u8], version: u64) -> Option<Replacement> {
         let Some(version_of) = self.settings.version_of.filter(|_| self.is_here()) else {
             self.remove(hash);
@@ -66,10 +67,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         })
     }
 
-    /// Stores a pushed value, unless anything came over its key since, or another value did.
+    /// Stores a pushed value, unless the key has since been invalidated or given another value.
     ///
     /// # Errors
-    /// [`NotStored`]: nothing was changed.
+    /// Returns [`NotStored`] if the value was rejected. The cache is unchanged.
     pub fn push(
         &self,
         replacement: Replacement,

@@ -1,28 +1,28 @@
-//! What is told of entries that go.
+//! Notifications for removal listeners.
 
-/// An entry that is no longer in its cache.
+/// An entry that was removed from a cache, as passed to a removal listener.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Removal<'a, V> {
-    /// Its key.
+    /// The entry's key.
     pub key: &'a [u8],
-    /// Its value.
+    /// The removed value.
     pub value: &'a V,
-    /// Why it went.
+    /// The reason for the removal.
     pub cause: RemovalCause,
 }
 
-/// Why an entry went.
+/// The reason an entry was removed from a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RemovalCause {
-    /// Its time was up, or that of a lease that it hung on.
+    /// The entry expired, or a lease it was attached to expired.
     Expired,
-    /// It made room for others.
+    /// The entry was evicted to stay within the capacity or the weight limit.
     Evicted,
-    /// It was invalidated, here or by another peer.
+    /// The entry was invalidated, locally or by another peer.
     Invalidated,
-    /// Its key got another value.
+    /// A new value was stored under the same key.
     Replaced,
 }
 

@@ -1,7 +1,8 @@
-//! Entries of an earlier process: stored by one that has meanwhile heard of everything that was invalidated since.
+//! Warm restart: restores a previous process's entries after the missed invalidations are applied.
 //!
-//! To the fence they are loads that began when the store was made. But while a load asks for a bucket of
-//! hashes, these are so many, and so much was invalidated meanwhile, that the keys themselves are noted.
+//! The fence treats restored entries as loads that began when the store was created. Its per-bucket
+//! stamps would reject too many of them after so long, so the store also records exact key hashes
+//! until the restore ends.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -60,12 +61,14 @@ impl Noted {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Stores what an earlier process had, unless it was invalidated since this store was made, or something is here by now. The
-    /// caller knows that everything was applied to this store that was issued since the entry was noted, and before the store was
-    /// made.
+    /// Stores an entry from a previous process, unless the key is already cached or was invalidated
+    /// after this store was created.
+    ///
+    /// The caller must first apply every invalidation issued between the snapshot and the creation
+    /// of this store.
     ///
     /// # Errors
-    /// [`NotStored`]: nothing was changed.
+    /// Returns [`NotStored`] if the entry was rejected. The cache is unchanged.
     pub fn restore(
         &self,
         hash: KeyHash,
@@ -90,7 +93,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         })
     }
 
-    /// Nothing more will be restored.
+    /// Ends the restore, and stops recording invalidated keys.
     pub fn end_restoring(&self) {
         if let Some(noted) = &self.fence.noted
             && noted.is_wanted.load(Relaxed)

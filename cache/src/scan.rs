@@ -1,4 +1,4 @@
-//! Looking at all entries, a few at a time.
+//! Incremental, cursor-based iteration over a store.
 
 use super::entry::Entry;
 use super::raw::SLOTS;
@@ -9,8 +9,11 @@ use crate::sync::pin;
 const STEP_BUCKETS: usize = 64;
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Shows some entries from a place on, which is 0 at first. Returns where to go on, unless those were the last.
-    /// Takes no lock while it shows them. Entries never move: one that is there all the time is shown once.
+    /// Calls `show` for a few entries, starting at the cursor `from`, which is 0 for a new scan.
+    /// Returns the next cursor, or `None` at the end.
+    ///
+    /// No lock is held during `show`. Entries never move, so an entry that is present for the whole
+    /// scan is visited exactly once.
     pub fn scan(&self, from: usize, mut show: impl FnMut(Entry<'_, V>)) -> Option<usize> {
         let (shard, bucket) = (from / self.stride, from % self.stride);
         let next_shard = (shard + 1) * self.stride;

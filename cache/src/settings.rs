@@ -1,4 +1,4 @@
-//! What a store is made with.
+//! Configuration of a store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::removal::Listener;
 
 /// Entries of one namespace, unless configured.
 const CAPACITY_DEFAULT: usize = 1_000_000;
-/// The most entries that can be configured for one namespace: buckets of a shard are numbered in 24
+/// Largest configurable capacity of a namespace, in entries. Bucket indices within a shard have 24
 /// bits.
 pub const CAPACITY_MAX: usize = 1 << 31;
 
@@ -21,55 +21,55 @@ pub(crate) type Weigher<V> = Arc<dyn Fn(&[u8], &V) -> u32 + Send + Sync>;
 /// Tells the policy of a key.
 pub(crate) type PolicyOf = Arc<dyn Fn(&[u8]) -> KeyPolicy + Send + Sync>;
 
-/// What a store is made with.
+/// Configuration of a [`Store`](super::Store).
 pub struct Settings<V> {
-    /// Entries at most, 1 to [`CAPACITY_MAX`].
+    /// Maximum number of entries, from 1 to [`CAPACITY_MAX`]. Defaults to 1,000,000.
     pub capacity: usize,
-    /// What each entry weighs, and what all may weigh together.
+    /// A function that weighs an entry, and the maximum total weight.
     pub weigher: Option<(Weigher<V>, u64)>,
-    /// How long an entry is kept, unless it says otherwise.
+    /// Default time to live. An entry can override it.
     pub ttl: Option<Duration>,
-    /// How long an entry is kept that nobody asks for. Its time to live stays the limit.
+    /// Time to idle: how long an entry is kept without being read. The time to live still applies.
     pub idle: Option<Duration>,
-    /// By what the time to live of an entry is multiplied each time that it is found, and how long that may become.
+    /// Adaptive time to live: the factor applied on each hit, and the maximum lifetime.
     pub growth: Option<(f32, Duration)>,
-    /// The part of a time to live, 0 to 1, that is taken off at random.
+    /// Largest fraction of the time to live, from 0 to 1, that is subtracted at random.
     pub jitter: f32,
-    /// How an entry is stored, by its key. Called under locks, so never the application's.
+    /// Returns the policy of a key. Called under locks, so it must not run application code.
     pub policy_of: Option<PolicyOf>,
-    /// Nanoseconds: how old a value may be, at most, when it is asked for, against what is proven.
+    /// The staleness bound in nanoseconds, and the freshness watermark that reads check it against.
     pub max_staleness: Option<(u64, Arc<Horizon>)>,
-    /// Whether values that are invalidated softly are kept for who asks for such: see
+    /// Whether softly invalidated values are kept for readers that accept stale values. See
     /// [`Store::with_stale`](super::Store::with_stale).
     pub keeps_stale: bool,
-    /// How long past its end an entry is kept for the same.
+    /// How long after expiry an entry is kept for readers that accept stale values.
     pub grace: Option<Duration>,
-    /// Whether values are dropped by the thread for that, and not by who writes.
+    /// Whether values are dropped on the dedicated drop thread instead of the writing thread.
     pub is_foreign: bool,
-    /// Whether the store alone says what a key has, and holds no copies. Then each value has a number of its
-    /// own, for the conditions of transactions, and each load and write writes a line that all share.
+    /// Whether each value gets a unique version for transaction conditions. Intended for stores
+    /// that are the source of truth. Each load and write then updates a shared cache line.
     pub has_versions: bool,
-    /// What version a value has at its source, where that is known: see [`Store::outdate`](super::Store::outdate). Called under a lock, so
-    /// never the application's.
+    /// Returns a value's version at its source, for [`Store::outdate`](super::Store::outdate).
+    /// Called under a lock, so it must not run application code.
     pub version_of: Option<fn(&V) -> u64>,
-    /// Whether entries of an earlier process are to be [restored](super::Store::restore).
+    /// Whether entries from a previous process will be [restored](super::Store::restore).
     pub restores: bool,
-    /// What the store takes for time.
+    /// The store's clock.
     pub time: TimeSource,
-    /// A bug on purpose: a lease that begins anew takes along what hung on it before.
+    /// Injected bug: granting an expired lease again revives the entries that were attached to it.
     #[cfg(feature = "planted")]
     pub leases_revive: bool,
-    /// Another: a pushed value takes the place of newer ones too.
+    /// Injected bug: a pushed value also replaces newer values.
     #[cfg(feature = "planted")]
     pub pushes_blind: bool,
-    /// Told of every entry that goes, by the thread that drops values.
+    /// Called on the drop thread for every removed entry.
     pub listener: Option<Listener<V>>,
-    /// Called when there is housekeeping to do sooner than asked for.
+    /// Called when housekeeping is due earlier than it was scheduled.
     pub wake: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 impl<V: 'static> Settings<V> {
-    /// Bounded by entries, and nothing else set.
+    /// Returns the default settings: a capacity limit and no expiry.
     pub fn new(time: TimeSource) -> Self {
         Self {
             capacity: CAPACITY_DEFAULT,

@@ -1,17 +1,16 @@
-//! The writing side of one part of a table: what goes where, and what makes room.
+//! Entry placement and S3-FIFO eviction within one shard.
 //!
-//! In: a bucket's number and a node to put there, or a tag to remove, under the shard's lock.
-//! Out: changed slots, and nodes to retire. Readers know nothing of all this but the marks.
+//! Everything here runs under the shard's lock. Readers take part only by setting access marks.
 //!
-//! Newcomers queue up; the queue is a twentieth of the capacity. An entry that was found twice while in the
-//! queue is settled at its end, the others go, and are remembered for a while as ghosts. An entry
-//! that comes back meanwhile is settled at once. Among the settled a hand goes round the buckets and evicts
-//! those that were not found since it last came by. (S3-FIFO, with a hand in hash order instead of a second
-//! queue.) While there is room, everybody is settled: so a loop that is longer than the capacity
-//! keeps a part of itself, instead of nothing.
+//! New entries join a probationary FIFO queue of 5% of the capacity. At its end, an entry that was
+//! hit twice is promoted to the main set. The others are evicted and recorded in the ghost cache,
+//! and are promoted directly if they return. The main set uses CLOCK in hash order instead of
+//! S3-FIFO's second queue: the hand evicts entries that were not hit since its last pass. While the
+//! shard has free capacity, all entries go to the main set, so a cyclic scan larger than the cache
+//! still gets some hits.
 //!
-//! The queue names slots by what was in them. A slot that holds something else by now is passed
-//! over; so removing costs nothing here.
+//! The queue identifies slots by their contents and skips those that have changed, so removing an
+//! entry does not touch the queue.
 
 use std::collections::VecDeque;
 use std::{iter, mem};

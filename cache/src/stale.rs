@@ -1,16 +1,15 @@
-//! Soft invalidations: of values that are no longer current, but may be shown while newer ones are loaded.
+//! Soft invalidation (stale-while-revalidate): outdated values can be served during a reload.
 //!
-//! In: what is out of date. Out: values with a mark, for readers that ask for such. To everybody else,
-//! and to loads and writes under way, a soft invalidation is one like any other.
+//! Only readers that accept stale values see them. For other readers, and for in-flight loads and
+//! writes, a soft invalidation is an ordinary invalidation. Expired values are served in the same
+//! way during the [grace period](crate::Settings::grace).
 //!
-//! What has expired is shown in the same way for a [grace](crate::Settings::grace).
+//! A soft key invalidation sets the entry's expiry to the earliest time, which every hit checks
+//! anyway. A bulk invalidation touches no entry. The main fence makes the entries dead at once, and
+//! a second fence, which records only hard invalidations, decides whether they may still be served
+//! as stale. The next sweep marks those that may, because the fence forgets swept invalidations.
 //!
-//! Of a key, the entry is marked by its expiry, which then lies before every moment: a hit compares that
-//! anyhow. What covers many entries touches none of them. The fence makes them dead at once, and a second one,
-//! which is told of hard invalidations alone, says which of them are dead for everybody. The next sweep
-//! marks those that are not, since the fence forgets what was swept.
-//!
-//! A store has all this only if it [keeps](crate::Settings::keeps_stale) such values. In others soft is hard.
+//! Without [`keeps_stale`](crate::Settings::keeps_stale), soft invalidations are hard.
 
 use weft_proto::id::KeyHash;
 use weft_proto::shards::ShardSet;
@@ -32,7 +31,7 @@ pub(super) struct Swept {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// A soft invalidation of keys, by their hashes.
+    /// Softly invalidates the keys with these hashes.
     pub fn soften(&self, hashes: &[u64]) {
         if !self.softens() {
             return self.apply(hashes);
@@ -50,13 +49,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// A soft invalidation of a key, and then of what was made of it: see [`cascade`](Self::cascade).
+    /// Softly invalidates a key and then its dependents. See [`cascade`](Self::cascade).
     pub fn soften_cascade(&self, hash: KeyHash, dependents: u32) {
         self.soften(&[hash.0]);
         self.soften_tag(dependents);
     }
 
-    /// A soft invalidation of all entries with a tag.
+    /// Softly invalidates all entries that have the tag.
     pub fn soften_tag(&self, tag: u32) {
         if !self.softens() {
             return self.remove_tag(tag);
@@ -64,7 +63,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.want_sweep(self.fence.invalidate_tag(tag));
     }
 
-    /// A soft invalidation of all entries whose keys begin with these bytes.
+    /// Softly invalidates all entries whose keys begin with `prefix`.
     pub fn soften_prefix(&self, prefix: &[u8]) {
         if !self.softens() {
             return self.remove_prefix(prefix);
@@ -72,7 +71,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.want_sweep(self.fence.invalidate_prefix(prefix));
     }
 
-    /// A soft invalidation of all entries whose keys a pattern matches.
+    /// Softly invalidates all entries whose keys match `pattern`.
     pub fn soften_pattern(&self, pattern: &Pattern) {
         if !self.softens() {
             return self.remove_pattern(pattern);
@@ -80,7 +79,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.want_sweep(self.fence.invalidate_pattern(pattern));
     }
 
-    /// A soft invalidation of everything.
+    /// Softly invalidates all entries.
     pub fn soften_all(&self) {
         if !self.softens() {
             return self.clear();
@@ -94,8 +93,9 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.hard.is_some() && self.is_here()
     }
 
-    /// As [`with`](Self::with). What was invalidated softly counts as a miss, but is given to `read` too, with
-    /// `true`; never where staleness is bounded.
+    /// Like [`with`](Self::with), but also passes a stale entry to `read`, with the flag `true`.
+    ///
+    /// A stale entry counts as a miss. A store with a staleness bound never returns one.
     pub fn with_stale<R>(
         &self,
         hash: KeyHash,
@@ -111,17 +111,17 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.read_stale(found, (hash, key), &guard, read)
     }
 
-    /// Counts that somebody was given a stale value instead of a new one.
+    /// Counts a stale value served in place of a fresh one.
     pub fn count_stale(&self) {
         self.loads.showed_stale();
     }
 
-    /// Counts that another peer has done a load.
+    /// Counts a load whose value was supplied by another peer.
     pub fn count_load_by_other(&self) {
         self.loads.was_by_other();
     }
 
-    /// As [`with_stale`](Self::with_stale), but counts neither as a hit nor as a miss.
+    /// Like [`with_stale`](Self::with_stale), but does not count a hit or a miss.
     pub fn peek_stale<R>(
         &self,
         hash: KeyHash,

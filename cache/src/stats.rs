@@ -26,6 +26,10 @@ pub struct CacheStats {
     pub misses: u64,
     /// Values stored by writes.
     pub writes: u64,
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `writes`")]
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub inserts: u64,
     /// Writes whose value was not stored because another write or an invalidation arrived after
     /// they began.
     pub writes_overtaken: u64,
@@ -127,6 +131,7 @@ impl CacheStats {
     /// except the [`load_times`](Self::load_times) histogram.
     #[doc(alias = "metrics")]
     #[must_use]
+    #[expect(deprecated, reason = "the pattern names every field")]
     pub const fn figures(&self) -> [(&'static str, u64, &'static str); 22] {
         let &Self {
             entries,
@@ -146,6 +151,7 @@ impl CacheStats {
             loads_failed,
             loads_by_others,
             load_times: _,
+            inserts: _,
             stale,
             weight,
             leaving,

@@ -1,12 +1,11 @@
-//! A bounded store of one namespace's values: a fixed table, writers by shard, readers without
-//! locks, and the fence.
+//! Bounded concurrent hash table for one namespace, with sharded writes and lock-free reads.
 //!
-//! In: keys with their hashes, values, batches of hashes. Out: counts; what readers get is in `lookup`.
+//! This module has the write path. The read path is in `lookup`.
 //!
-//! A writer locks the one shard that holds the key, once. No code of the application runs under the
-//! lock, nor anywhere here but where it weighs a value: see `given`, and `Garbage` in `raw`. Stamps
-//! of hash buckets are written under the same lock as the removal they announce, and compared under
-//! the same lock as the fill they decide on.
+//! A writer locks the key's shard once. Application code never runs under that lock, and the
+//! weigher is the only application code that this module calls (see `given`, and `Garbage` in
+//! `raw`). A bucket's fence stamp is written under the same lock as the removal it records, and is
+//! compared under the same lock as the fill it guards.
 
 use std::time::Duration;
 
@@ -44,7 +43,7 @@ const SHARD_ENTRIES_MIN: usize = if INTERLEAVED { 2 } else { 1_024 };
 /// The writing sides of a table, one for each part of its buckets.
 pub(super) type Shards<V> = Box<[CachePadded<Mutex<Shard<V>>>]>;
 
-/// The values of one namespace, bounded by their number and their weight.
+/// The concurrent cache of one namespace, bounded by entry count and optionally by weight.
 pub struct Store<V> {
     pub(super) fence: Fence,
     /// What was invalidated for everybody, where that differs: see `stale`.
@@ -74,10 +73,11 @@ pub struct Store<V> {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Takes memory for what is stored, as it is stored; and address space for all.
+    /// Creates a store. Address space for the full capacity is reserved at once, and memory is
+    /// committed as entries are stored.
     ///
     /// # Errors
-    /// [`NoMemory`], where the system gives no such address space.
+    /// Returns [`NoMemory`] if the address space cannot be reserved.
     pub fn new(mut settings: Settings<V>) -> Result<Self, NoMemory> {
         let capacity = settings.capacity.clamp(1, CAPACITY_MAX);
         let wanted = (capacity / SHARD_ENTRIES_MIN).clamp(1, SHARDS_MAX);
@@ -115,15 +115,15 @@ impl<V: Send + Sync + 'static> Store<V> {
         })
     }
 
-    /// The end of a write that began, with `ticket`, before its source changed: stores the value,
-    /// unless anything over the key came since. Either way other writes and loads of the key that are
-    /// under way will not be stored.
+    /// Completes a write by storing its value, unless the key was invalidated or written after
+    /// `ticket` was taken.
     ///
-    /// The source may have taken the changes of two writes in another order than the one in which
-    /// they end here, so a write that meets another's stamp knows nothing: it removes.
+    /// Take the ticket before changing the source. In either case, other in-flight writes and loads
+    /// of the key will not be stored. The source may have ordered two concurrent writes differently
+    /// from this store, so a write that detects another one removes the entry.
     ///
     /// # Errors
-    /// [`NotStored`]: the key was invalidated.
+    /// Returns [`NotStored`] if the value was not stored. The key is still invalidated.
     pub fn write(
         &self,
         ticket: Ticket,
@@ -152,8 +152,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         stored.map_err(|node| self.overtook(node, weight))
     }
 
-    /// An invalidation: removes every entry with this hash, and loads of it that are under way will
-    /// not be stored.
+    /// Invalidates every entry with this hash. In-flight loads of the hash will not be stored.
     pub fn remove(&self, hash: KeyHash) {
         if !self.is_here() {
             let mut around = ShardSet::NONE;
@@ -167,12 +166,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         });
     }
 
-    /// As [`remove`](Self::remove) for each of `hashes`. The whole batch shares one number of the
-    /// fence, taken first: a load that begins later reads its source after every change in the
-    /// batch.
+    /// Invalidates a batch of hashes, as [`remove`](Self::remove) does for one.
     ///
-    /// A large batch is taken shard by shard, each locked once. Its order does not matter:
-    /// invalidations commute.
+    /// The batch shares one fence number, taken first, so a load that begins later reads its source
+    /// after every change in the batch. A large batch is sorted to lock each shard once. Order does
+    /// not matter because invalidations commute.
     pub fn apply(&self, hashes: &[u64]) {
         if hashes.len() < SORTED_BATCH_MIN || !self.is_here() {
             for &hash in hashes {
@@ -198,12 +196,12 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// An invalidation of everything. Its cost does not depend on how much that is.
+    /// Invalidates all entries in constant time.
     pub fn clear(&self) {
         self.flush(&ShardSet::ALL);
     }
 
-    /// An invalidation of every key whose hash falls into one of these shards of the hash.
+    /// Invalidates every key whose hash falls into one of the given hash shards.
     pub fn flush(&self, flushed: &ShardSet) {
         let is_here = self.is_here();
         let invalidate = |fence: &Fence| {
@@ -217,14 +215,16 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.invalidate(invalidate);
     }
 
-    /// An invalidation of a key, and then of what was made of it, which has the tag `dependents`. In this
-    /// order: what is made of the old value in between would stay.
+    /// Invalidates a key, and then the entries derived from it, which have the tag `dependents`.
+    ///
+    /// In the reverse order, an entry derived from the old value between the two steps would
+    /// survive.
     pub fn cascade(&self, hash: KeyHash, dependents: u32) {
         self.remove(hash);
         self.remove_tag(dependents);
     }
 
-    /// An invalidation of all entries with a tag.
+    /// Invalidates all entries that have the tag.
     pub fn remove_tag(&self, tag: u32) {
         if !self.is_here() {
             return self.clear();
@@ -232,7 +232,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.invalidate(|fence| fence.invalidate_tag(tag));
     }
 
-    /// An invalidation of all entries whose keys begin with these bytes.
+    /// Invalidates all entries whose keys begin with `prefix`.
     pub fn remove_prefix(&self, prefix: &[u8]) {
         if !self.is_here() {
             return self.clear();
@@ -240,7 +240,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.invalidate(|fence| fence.invalidate_prefix(prefix));
     }
 
-    /// An invalidation of all entries whose keys a pattern matches.
+    /// Invalidates all entries whose keys match `pattern`.
     pub fn remove_pattern(&self, pattern: &Pattern) {
         if !self.is_here() {
             return self.clear();
@@ -259,7 +259,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// To be called before a load reads its source, or a write changes it.
+    /// Returns a fence ticket. Call this before a load reads the source or a write changes it.
     pub fn begin_fill(&self) -> Ticket {
         let began = self.moment();
         if self.settings.has_versions {
@@ -273,11 +273,12 @@ impl<V: Send + Sync + 'static> Store<V> {
         Duration::from_nanos(self.clock.nanos().saturating_sub(began.began))
     }
 
-    /// Stores what was loaded, unless an invalidation came after the load began. Not to be called
-    /// [while](Self::is_clogged) too many values wait to be dropped.
+    /// Stores a loaded value, unless the key was invalidated after the load began.
+    ///
+    /// Do not call this while [`is_clogged`](Self::is_clogged) returns `true`.
     ///
     /// # Errors
-    /// [`NotStored`]: nothing was changed.
+    /// Returns [`NotStored`] if the value was rejected. The cache is unchanged.
     pub fn fill(
         &self,
         ticket: Ticket,
@@ -315,13 +316,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         stored.map_err(|node| self.overtook(node, weight))
     }
 
-    /// Whether an invalidation of the key has come since a load of it began; whatever its tags.
+    /// Returns `true` if the key was invalidated after `ticket` was taken. Tags are not considered.
     pub fn overtaken(&self, hash: KeyHash, key: &[u8], ticket: Ticket) -> bool {
         self.fence.overtaken(hash, ticket) || self.fence.covers(key, &[], ticket)
     }
 
-    /// Whether who comes now may have what a load returns that began with `ticket`: nothing has
-    /// overtaken it, and it is no staler than a hit may be.
+    /// Returns `true` if a new caller may share the result of the load that began with `ticket`:
+    /// the key has not been invalidated since, and the result is within the staleness bound.
     pub fn is_current(&self, hash: KeyHash, key: &[u8], ticket: Ticket) -> bool {
         // The horizon first: it vouches for what is asked afterwards, as for a look-up.
         let is_fresh = self.settings.max_staleness.as_ref().is_none_or(|(max_nanos, horizon)| {
@@ -332,13 +333,14 @@ impl<V: Send + Sync + 'static> Store<V> {
         is_fresh && !self.overtaken(hash, key, ticket)
     }
 
-    /// Entries held; shard by shard, so only roughly while others write. Those that are dead count
-    /// until a sweep has found them.
+    /// Returns the number of entries, including expired or invalidated ones not yet swept.
+    ///
+    /// Shards are counted one at a time, so the result is approximate during concurrent writes.
     pub fn len(&self) -> usize {
         self.shards_to_count().map(|shard| shard.len()).sum()
     }
 
-    /// Whether none is held; see [`len`](Self::len).
+    /// Returns `true` if [`len`](Self::len) is 0.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -351,14 +353,17 @@ impl<V: Send + Sync + 'static> Store<V> {
         })
     }
 
-    /// Whether this is the process in which it was made. If not, it serves what it held: nothing is
-    /// stored, since nobody would tell of changes, and an invalidation takes more along than it names.
-    /// So no lock is waited for that was held when the process was forked.
+    /// Returns `true` in the process that created the store, and `false` in a forked child.
+    ///
+    /// A child serves the entries it inherited but stores nothing, because it receives no remote
+    /// invalidations. Its own invalidations remove more than they name, so that it never waits for
+    /// a lock that was held during the fork.
     pub fn is_here(&self) -> bool {
         self.home.is_here()
     }
 
-    /// Whether the entry of a key is alive, no staler than a hit may be, and what was stored with this ticket.
+    /// Returns `true` if the key's entry was stored with `ticket`, is still valid, and is within
+    /// the staleness bound.
     pub fn holds(&self, hash: KeyHash, key: &[u8], ticket: Ticket) -> bool {
         // Not as a reader, who keeps it from expiring.
         let (oldest, guard) = (self.oldest_allowed(), pin());
@@ -368,12 +373,12 @@ impl<V: Send + Sync + 'static> Store<V> {
         })
     }
 
-    /// Whether there is a bound on how stale a value may be that is found.
+    /// Returns `true` if the store has a staleness bound.
     pub const fn is_bounded(&self) -> bool {
         self.settings.max_staleness.is_some()
     }
 
-    /// Counts, summed shard by shard.
+    /// Returns the store's statistics, summed shard by shard.
     pub fn stats(&self) -> CacheStats {
         let capacity = (self.shard_capacity * self.shards.len()) as u64;
         let (hits, misses) = self.stripes.hits_and_misses();
@@ -547,7 +552,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         changed
     }
 
-    /// Asks for the memory that a change will need, without waiting for it.
+    /// Prefetches the memory that a change to this hash will touch.
     pub fn prefetch(&self, hash: KeyHash) {
         let number = self.shard_of(hash);
         prefetch(&raw const self.shards[number]);
@@ -581,7 +586,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// Panics when a promise between the parts is broken.
+    /// Checks the store's internal invariants, and panics if one is violated.
     #[cfg(any(test, feature = "interleaved"))]
     pub fn check_invariants(&self) {
         for number in 0..self.shards.len() {

@@ -1,7 +1,7 @@
-//! Counts of what readers do, without a line that two of them write.
+//! Striped hit and miss counters that avoid cache-line contention between readers.
 //!
-//! Each thread has a stripe of its own for as long as there are stripes, and adds to it by a plain
-//! store. Threads that come later share the last ones, and add to them by an exchange.
+//! Each thread owns a stripe and updates it with a plain store. Once all stripes are taken, further
+//! threads share the last few and update them with atomic read-modify-write operations.
 
 use crossbeam::utils::CachePadded;
 

@@ -1,8 +1,8 @@
-//! Housekeeping: the removal of what is dead, and of what nobody reads any more.
+//! Incremental sweep of expired and invalidated entries, and memory reclamation.
 //!
-//! The driver of the cache calls [`Store::housekeep`], which does a little at a time and says when
-//! it wants to be called again. Nothing depends on it but memory: what is dead is not returned
-//! whether it is swept or not.
+//! The driver calls [`Store::housekeep`], which does a bounded amount of work and returns the delay
+//! until the next call. Only memory use depends on it: reads never return a dead entry, swept or
+//! not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +83,7 @@ impl Ended {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Does what is due, about a millisecond's work at most. Returns when to come again.
+    /// Performs up to about a millisecond of maintenance, and returns the delay until the next call.
     pub fn housekeep(&self) -> Duration {
         if !self.is_here() {
             return SWEEP_EVERY;
@@ -121,7 +121,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         settled
     }
 
-    /// Frees what was removed, as far as nobody reads it any more.
+    /// Frees removed entries that no reader can still access.
     pub fn free(&self) {
         for number in 0..self.shard_count() {
             let freed = self.change_shard(number, |shard, context| shard.free_all(context));

@@ -1,9 +1,8 @@
-//! Tags, prefixes and patterns that were invalidated, told apart exactly until a sweep has removed what
-//! they cover.
+//! Pending bulk invalidations: the tags, prefixes and patterns whose entries are not yet swept.
 //!
-//! In: tags, prefixes and patterns, with marks that only rise. Out: whether one of them covers an entry, or a
-//! load. What this holds depends on what is invalidated between two sweeps and not on what is
-//! cached: an entry pays nothing for its tags but their hashes.
+//! Each is kept with its fence number, so the store can tell exactly whether it covers an entry or
+//! a load. Memory use depends on the invalidations between two sweeps, not on the cache's size: an
+//! entry stores only the hashes of its tags.
 
 use std::collections::BTreeMap;
 use std::mem;

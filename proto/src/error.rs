@@ -1,62 +1,63 @@
-//! Why bytes from outside were refused: one closed list, so that each reason can be counted.
+//! Reasons for dropping network input. The list is fixed, so that each reason has a counter.
 
 use std::fmt;
 
-/// The reason a packet, or a part of one, had no effect.
+/// The reason a packet, or part of a packet, was dropped.
 ///
-/// The order is the order of the counters; new reasons go to the end.
+/// The variant order is the counter order, so add new reasons at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum DropReason {
-    /// Shorter than a packet can be, or cut within a section.
+    /// The packet is shorter than the minimum size, or ends inside a section.
     Truncated,
-    /// The first byte is not ours.
+    /// The first byte does not identify a Weft packet.
     NotWeft,
-    /// Needs a newer wire version to be read.
+    /// The packet requires a newer wire version.
     FutureVersion,
-    /// Meant for a mesh with another cluster name.
+    /// The packet belongs to a mesh with another cluster name.
     ForeignCluster,
-    /// Sealed with a key, or in a way, this peer does not have.
+    /// The packet uses a key or cipher suite that this peer does not accept.
     UnknownKey,
-    /// The check or authentication tag does not match.
+    /// The checksum or authentication tag does not match.
     BadTag,
-    /// Longer than any packet of ours.
+    /// The packet exceeds the maximum size.
     Oversized,
-    /// Our own packet came back, as multicast does.
+    /// This peer received its own packet, as happens with multicast.
     Echo,
-    /// A section's fields contradict each other or exceed a limit.
+    /// A section's fields are inconsistent or exceed a limit.
     BadSection,
-    /// A batch that is not a valid archive, or decompresses to another size than it says.
+    /// A batch is not a valid archive, or does not decompress to its declared size.
     BadBatch,
-    /// A membership message that can't be decoded.
+    /// A membership message cannot be decoded.
     BadMember,
-    /// No room to track another stream.
+    /// The limit of tracked streams was reached.
     StreamLimit,
-    /// No room to track another hole in a stream; the record is pulled later.
+    /// The limit of tracked gaps in a stream was reached. The record is pulled later.
     GapLimit,
-    /// No room to reassemble another large batch; it is pulled later.
+    /// The reassembly buffer for fragmented batches is full. The batch is pulled later.
     FragmentLimit,
-    /// A queue of answers was full; the asker asks again.
+    /// A response queue is full. The requester retries.
     Busy,
-    /// A counter of this sender that was seen before, or that is too old to tell.
+    /// The sender's packet counter was already seen, or is older than the replay window.
     Replayed,
-    /// From a sender, or for an answer to an address, that has not returned its cookie yet.
+    /// The sender, or the address a response would go to, has not returned its cookie yet.
     Unproven,
-    /// More of its kind than the limits of rate allow.
+    /// A rate limit was exceeded.
     Throttled,
-    /// Too much waits to be applied here; the record is pulled later.
+    /// Too many records are waiting to be applied locally. The record is pulled later.
     Backlog,
-    /// A number that no stream of this age can have.
+    /// A sequence number is impossibly high for the age of its stream.
     Implausible,
-    /// What a member in quarantine says of others.
+    /// A quarantined member sent information about other members.
     Quarantined,
-    /// A membership message from another process with this peer's name.
+    /// A membership message came from another process that has this peer's name.
     Namesake,
-    /// No room for another member.
+    /// The member limit was reached.
     MemberLimit,
-    /// A membership message that makes no sense for its receiver, such as one for an earlier record of it.
+    /// A membership message does not apply to this peer, for example because it addresses one of
+    /// the peer's previous identities.
     OutOfPlace,
-    /// In an older wire version than this peer reads.
+    /// The packet's wire version is older than this peer supports.
     PastVersion,
 }
 
@@ -90,7 +91,7 @@ impl DropReason {
         Self::PastVersion,
     ];
 
-    /// The reason as a metric label.
+    /// Returns the metric label for this reason.
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! What goes into a [`Node`](crate::node::Node) at its start, and what comes out of it.
+//! Configuration, outputs and statistics of a [`Node`](crate::node::Node).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,88 +18,88 @@ use crate::wire::packet::SenderId;
 use crate::wire::seal::Suite;
 use crate::wire::section::StreamRange;
 
-/// How a node is set up.
+/// Configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The mesh.
+    /// The cluster name.
     pub cluster: ClusterName,
     /// This peer's stable name.
     pub name: PeerName,
-    /// Where others reach it.
+    /// The address advertised to other peers.
     pub addr: SocketAddr,
-    /// What its socket can send to.
+    /// The IP versions that the socket can send to.
     pub reach: Reach,
-    /// Its region; empty for none.
+    /// The peer's region, or empty for none.
     pub region: Label,
-    /// Its zone; empty for none.
+    /// The peer's zone, or empty for none.
     pub zone: Label,
-    /// This lifetime: above every boot of the name before, as far as known. Calendar microseconds
-    /// serve well; a higher boot met on joining is overtaken.
+    /// This process's generation, which should exceed all earlier generations of the name.
+    /// Wall-clock microseconds work well. The node raises it if it finds a higher one on joining.
     pub boot: Boot,
-    /// Drawn at random for this process: names its nonce space.
+    /// A random ID for this process, which identifies its nonce space.
     pub sender: SenderId,
-    /// The keys of the mesh; empty for packets in the clear.
+    /// The keyring. If it is empty, packets are unencrypted.
     pub keys: Keyring,
-    /// The cipher that this machine is good at.
+    /// The cipher suite for outgoing packets.
     pub suite: Suite,
-    /// Seeds every random draw.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// Bytes the log may take.
+    /// Maximum size of the record log, in bytes.
     pub log_bytes: usize,
-    /// How long the log keeps a batch, if the bytes suffice.
+    /// How long the log retains a batch, within the size limit.
     pub log_age: Duration,
-    /// The largest UDP payload to send once the paths are known to carry it.
+    /// Maximum UDP payload in bytes, used once path MTU discovery has confirmed it.
     pub packet_bytes_max: usize,
-    /// Bytes of socket buffer the driver was granted for receiving.
+    /// Size of the socket's receive buffer, in bytes.
     pub socket_buffer: u32,
-    /// Whether a multicast group is at hand.
+    /// Whether a multicast group is available.
     pub multicast: bool,
-    /// Liveness.
+    /// Membership and failure detection settings.
     pub member: MemberConfig,
-    /// How the horizon is reckoned.
+    /// Freshness watermark settings.
     pub horizon: HorizonConfig,
-    /// What the caches of this process reflect already, if it goes on where an earlier one was.
+    /// For a warm restart, the stream positions that the restored caches already reflect.
     pub resume: Option<Marks>,
-    /// The wire version to speak; anything but the default is for tests of compatibility.
+    /// The wire version to send. Only compatibility tests change the default.
     pub wire_version: u8,
-    /// Bugs that a simulator has to find.
+    /// Injected bugs that the simulator must detect.
     #[cfg(feature = "planted")]
     pub planted: Planted,
 }
 
-/// Mechanisms that are switched off, to prove that whoever checks a mesh would notice.
+/// Injected bugs. Each disables a mechanism, to prove that the invariant checkers notice.
 #[cfg(feature = "planted")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
-    /// A sender that falls silent does not repeat its head.
+    /// An idle sender does not repeat its head.
     pub beacons_off: bool,
-    /// Nobody learns a head by asking: no fingerprints are compared, and answers to questions how
-    /// fresh a peer is are not read for heads.
+    /// Peers do not discover heads by request: digests are not compared, and the heads in
+    /// freshness responses are ignored.
     pub digests_off: bool,
-    /// Damaged packets are taken for good, in a mesh without keys.
+    /// Corrupt packets are accepted in an unencrypted mesh.
     pub seal_off: bool,
-    /// A peer goes on telling others an address that its host no longer has.
+    /// A peer keeps advertising an address that its host no longer has.
     pub addresses_kept: bool,
-    /// Of two live processes with one name neither takes another.
+    /// Two live processes with the same name both keep it.
     pub names_kept: bool,
-    /// What a path carried once, it is taken to carry until the next probe is due.
+    /// A discovered path MTU is trusted until the next scheduled probe.
     pub paths_trusted: bool,
-    /// A confirmation counts up to the greatest number that arrived, whatever is missing below it.
+    /// Acknowledgements cover the highest sequence number received, ignoring gaps.
     pub gaps_confirmed: bool,
-    /// What a receiver is not waited for, as it was issued before the receiver came, counts as confirmed.
+    /// Records issued before a receiver joined count as acknowledged by it.
     pub marks_confirmed: bool,
-    /// A joiner's confirmation counts, though it took the stream up at a head.
+    /// A joining peer's acknowledgement counts although it adopted the stream at its head.
     pub adopted_confirmed: bool,
-    /// The records of a group leave in a batch each.
+    /// The records of an atomic group are sent in separate batches.
     pub groups_cut: bool,
-    /// Questions how fresh this peer is wait for its urgent records only.
+    /// Freshness requests wait only for this peer's urgent records.
     pub queue_ignored: bool,
-    /// A process that goes on where another was does not catch up first.
+    /// A warm restart does not catch up first.
     pub saved_is_trusted: bool,
 }
 
 impl NodeConfig {
-    /// The defaults for a peer that others reach at `addr`.
+    /// Returns the default configuration for a peer that advertises `addr`.
     #[must_use]
     pub fn new(cluster: ClusterName, name: PeerName, addr: SocketAddr, boot: Boot) -> Self {
         Self {
@@ -129,10 +129,11 @@ impl NodeConfig {
     }
 }
 
-/// Which addresses a socket can send to: one that is bound to an address, only those of its IP version.
+/// The IP versions that a socket can send to. A socket bound to a specific address can use only
+/// that address's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reach {
-    /// Both.
+    /// IPv4 and IPv6.
     #[default]
     All,
     /// IPv4.
@@ -142,7 +143,7 @@ pub enum Reach {
 }
 
 impl Reach {
-    /// Whether it can send there.
+    /// Returns `true` if the socket can send to `addr`.
     #[must_use]
     pub const fn includes(self, addr: SocketAddr) -> bool {
         match self {
@@ -158,47 +159,47 @@ impl Reach {
 pub enum Via {
     /// On this peer's own port.
     Unicast,
-    /// By way of the multicast group.
+    /// Through the multicast group.
     Multicast,
 }
 
-/// Records that arrived and must be applied to the caches.
+/// A batch of records to apply to the caches.
 #[derive(Clone, Debug)]
 pub struct Arrival {
-    /// Whose records.
+    /// The origin that issued the records.
     pub origin: Origin,
-    /// Number of the first.
+    /// The sequence number of the first record.
     pub first: Seq,
-    /// How many.
+    /// The number of records.
     pub count: u32,
-    /// Their version.
+    /// The batch's hybrid logical clock timestamp.
     pub base: Hlc,
     /// The records.
     pub body: Body,
 }
 
-/// Why caches must drop what they hold.
+/// The reason caches must be flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushReason {
     /// This peer joined and adopted streams at their heads.
     Joined,
-    /// Records that nobody can supply any more; shards that they touched are known.
+    /// No peer can supply these records, but the shards they affected are known.
     GoneShards(StreamRange),
-    /// The same; only their namespaces are known.
+    /// No peer can supply these records, and only their namespaces are known.
     GoneNamespaces(StreamRange),
-    /// The same; nothing is known of them, so everything goes.
+    /// No peer can supply these records and nothing is known about them, so everything is flushed.
     Gone(StreamRange),
-    /// This peer, or one that it meets again, was away for so long that streams may have been
-    /// forgotten meanwhile.
+    /// This peer, or one that it has reconnected to, was unreachable for long enough that streams
+    /// may have been forgotten.
     Away,
 }
 
 impl FlushReason {
-    /// A label for each, in the order in which [`NodeStats::flushes`] counts them.
+    /// Metric labels, in the order of [`NodeStats::flushes`].
     pub const LABELS: [&'static str; 5] =
         ["joined", "gone_shards", "gone_namespaces", "gone", "away"];
 
-    /// Why a range that touched this is flushed.
+    /// Returns the reason for flushing an unrecoverable range that affected `touched`.
     #[must_use]
     pub fn gone(range: StreamRange, touched: &Touched) -> Self {
         if !touched.everywhere().is_empty() {
@@ -210,7 +211,7 @@ impl FlushReason {
         }
     }
 
-    /// Its place in [`FlushReason::LABELS`].
+    /// Returns this reason's index in [`FlushReason::LABELS`].
     #[must_use]
     pub const fn slot(&self) -> usize {
         match self {
@@ -223,63 +224,64 @@ impl FlushReason {
     }
 }
 
-/// What the caches must drop, and why. A large flush comes in parts.
+/// An instruction to invalidate part of the caches. A large flush is delivered in several parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flush {
-    /// Why.
+    /// The reason for the flush.
     pub reason: FlushReason,
-    /// What to drop now: everything cached before.
+    /// The shards to invalidate in this part.
     pub now: Touched,
-    /// What all parts of this flush drop together.
+    /// The shards that all parts of this flush invalidate together.
     pub whole: Touched,
-    /// Whether it is the last part. Flushes are counted when they end.
+    /// Whether this is the last part. A flush is counted when it ends.
     pub ends: bool,
 }
 
-/// What a node tells its driver.
+/// An event or instruction that a node returns to its driver.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Apply these records.
     Apply(Arrival),
-    /// Own records were numbered; the caller applied them before it published.
+    /// Local records received their sequence numbers. The caller applied them before publishing.
     Issued(Arrival),
-    /// Drop what was cached before now.
+    /// Invalidate the given entries that were cached before now.
     Flush(Flush),
-    /// Something changed among the members.
+    /// Membership changed.
     Member(MemberEvent),
     /// Part of a directory message arrived.
     Directory(SocketAddr, Vec<u8>),
-    /// A live member says this to the holders of values here.
+    /// A live member sent a message for the local replicas.
     Holding(Origin, Vec<u8>),
-    /// Leaving is done; `true` when a peer confirmed the head. Send what is left to send, then stop.
+    /// The node has left. The flag is `true` if a peer acknowledged its last record. Send the
+    /// remaining packets, then stop.
     Left(bool),
 }
 
-/// What a packet without a batch is for, as its first section tells.
+/// The purpose of a control packet (one without a batch), determined by its first section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It tells an origin what was applied of its stream.
+    /// Acknowledges records to their origin.
     Confirmation,
-    /// It repeats the own head to receivers that have not confirmed it.
+    /// Repeats this peer's head to receivers that have not acknowledged it.
     Beacon,
-    /// It compares heads, or tells them to peers that lack some.
+    /// Compares heads for anti-entropy, or sends them to peers that lack them.
     Comparison,
-    /// It asks for records, or ends an answer.
+    /// Requests missing records, or ends the response.
     Pull,
-    /// It asks how fresh somebody is, or tells.
+    /// Carries a freshness request or response.
     Horizon,
-    /// It is foca's, or greets.
+    /// Carries a SWIM message or a hello.
     Membership,
-    /// It tests what a path carries, or says what arrived.
+    /// Probes the path MTU, or acknowledges a probe.
     Path,
-    /// It compares or copies values that are held.
+    /// Compares or transfers replicated values.
     Holding,
-    /// Cookies, keys, endings, the directory, multicast that was heard.
+    /// Carries cookies, key IDs, stream endings, directory messages or multicast reception reports.
     Other,
 }
 
 impl Purpose {
-    /// A label for each, in the order in which [`NodeStats::control_packets`] counts them.
+    /// Metric labels, in the order of [`NodeStats::control_packets`].
     pub const LABELS: [&'static str; 9] = [
         "confirmations",
         "beacons",
@@ -293,62 +295,62 @@ impl Purpose {
     ];
 }
 
-/// Counts since the start. Plain numbers: the driver publishes them.
+/// Cumulative counters since the node started. The driver publishes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStats {
-    /// Own records numbered.
+    /// Records issued by this peer.
     pub records_issued: u64,
-    /// Foreign records applied.
+    /// Records from other peers that were applied.
     pub records_applied: u64,
-    /// Batches that arrived though all of their records were applied before.
+    /// Batches received whose records had all been applied already.
     pub batches_duplicate: u64,
     /// Batches applied.
     pub batches_applied: u64,
-    /// Own batches numbered.
+    /// Batches issued by this peer.
     pub batches_issued: u64,
-    /// Batches passed on for other origins.
+    /// Batches relayed for other origins.
     pub batches_relayed: u64,
-    /// Packets with a batch or part of one, for whatever reason: once for each receiver, once for a
-    /// group.
+    /// Packets sent with a batch or a fragment, for any reason. Counted once per unicast receiver
+    /// and once per multicast.
     pub batch_packets: u64,
-    /// Packets without, counted alike, in the order of [`Purpose::LABELS`].
+    /// Other packets sent, counted in the same way, in the order of [`Purpose::LABELS`].
     pub control_packets: [u64; Purpose::LABELS.len()],
-    /// Batches sent in answer to pulls.
+    /// Batches sent in response to pulls.
     pub batches_repaired: u64,
     /// Pulls sent.
     pub pulls_sent: u64,
-    /// How long it took until records were there that had to be asked for.
+    /// Time taken to recover missing records.
     pub repair_times: Times,
     /// Pulls answered.
     pub pulls_answered: u64,
     /// Flushes, in the order of [`FlushReason::LABELS`].
     pub flushes: [u64; FlushReason::LABELS.len()],
-    /// Streams forgotten because everyone had all of them.
+    /// Ended streams that were forgotten because every member had all their records.
     pub streams_forgotten: u64,
-    /// Stamps too far in the future that were not followed.
+    /// Timestamps that the local clock ignored because they were too far in the future.
     pub stamps_ahead: u64,
-    /// Archive bytes before compression, of own batches.
+    /// Size of this peer's batches before compression, in bytes.
     pub bytes_raw: u64,
-    /// The same after it.
+    /// Size of this peer's batches after compression, in bytes.
     pub bytes_wire: u64,
-    /// What was refused, in the order of [`DropReason::ALL`].
+    /// Dropped input, in the order of [`DropReason::ALL`].
     pub drops: [u64; DropReason::ALL.len()],
-    /// What this peer had to say and found no room for, in the order of [`Queue::LABELS`].
+    /// Outgoing messages dropped because a queue was full, in the order of [`Queue::LABELS`].
     pub unsaid: [u64; Queue::LABELS.len()],
 }
 
-/// Where something waits until it is sent. What finds no room is repeated, or repaired by others.
+/// An outgoing queue. Messages dropped from a full queue are retried, or repaired by other peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Queue {
-    /// Sections of all kinds.
+    /// Control sections of all kinds.
     Control,
-    /// What the membership says.
+    /// Membership messages.
     Members,
-    /// Batches that are passed on for others.
+    /// Batches relayed for other origins.
     Relays,
 }
 
 impl Queue {
-    /// A label for each, in the order in which [`NodeStats::unsaid`] counts them.
+    /// Metric labels, in the order of [`NodeStats::unsaid`].
     pub const LABELS: [&'static str; 3] = ["control", "members", "relays"];
 }

@@ -1,8 +1,8 @@
-//! What any bytes may do: one function for each decoder, which panics when they do more.
+//! Fuzz targets: one function per decoder, which panics if an input violates an invariant.
 //!
-//! Property tests, the replay of the corpus and fuzzers all call these. The property is the same
-//! everywhere: no panic, no allocation or time without bound (whoever calls measures that), and no
-//! change of state by bytes that are not authenticated and valid. Not part of the public interface.
+//! Property tests, corpus replay and fuzzers share these targets. No input may cause a panic or use
+//! unbounded memory or time (the caller measures those), and only valid, authenticated input may
+//! change state. Not part of the public interface.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,19 +27,19 @@ use crate::wire::section::{
     WholeBatch,
 };
 
-/// A decoder, and whatever it keeps between inputs.
+/// A decoder under test, with any state that it keeps between inputs.
 pub type Decoder = Box<dyn FnMut(&[u8])>;
 
-/// A decoder by name; each call of `make` gives a fresh one.
+/// A named fuzz target.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// Also the name of its folder in the corpus.
+    /// The target's name, which is also its directory in the corpus.
     pub name: &'static str,
-    /// Makes it.
+    /// Creates a decoder with fresh state.
     pub make: fn() -> Decoder,
 }
 
-/// Every decoder of the core.
+/// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[
     Target { name: "header", make: || Box::new(header) },
     Target { name: "sections", make: || Box::new(sections) },
@@ -51,14 +51,14 @@ pub const TARGETS: &[Target] = &[
     Target { name: "byzantine", make: byzantine },
 ];
 
-/// Every kind of section, by its number on the wire.
+/// Returns the wire number of every section kind.
 pub fn section_kinds() -> impl Iterator<Item = u8> {
     (0..=u8::MAX).filter(|&byte| Kind::from_wire(byte).is_some())
 }
 
-/// The key of the meshes here; recordings in the corpus are sealed with it.
+/// The key of the fuzzed meshes. Captured packets in the corpus are encrypted with it.
 pub const KEY: [u8; 32] = [1; 32];
-/// Their name.
+/// The cluster name of the fuzzed meshes.
 pub const CLUSTER: &str = "test";
 /// A node that has taken so many inputs makes room for a fresh one, so that a run looks at young
 /// nodes and old ones.

@@ -1,7 +1,7 @@
-//! Names and numbers that identify things on the wire.
+//! Protocol identifiers: names, hashes, generations and sequence numbers.
 //!
-//! Every identifier is a newtype, so that a sequence number can't be passed for a boot number.
-//! Hashes are rapidhash v3, a function its authors promise never to change; see `WIRE.md`.
+//! Every identifier is a newtype, so a sequence number cannot be passed as a generation. Hashes use
+//! rapidhash v3, whose output is stable across releases. See `proto/WIRE.md`.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -19,15 +19,17 @@ const OF_PEERS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e70_6565);
 const OF_CLUSTERS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e63_6c75);
 const OF_KEYS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e6b_6579);
 
-/// A name was refused: empty, too long, or with characters that names may not have.
+/// The error returned for a name that is empty, too long, or not printable ASCII without spaces.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{what} {value:?} is not valid: 1 to {max} bytes of printable ASCII without spaces")]
+#[error(
+    "{what} {value:?} is not valid: must be 1 to {max} bytes of printable ASCII without spaces"
+)]
 pub struct InvalidName {
-    /// Which kind of name: `peer name`, `cluster name`, `namespace`, `region` or `zone`.
+    /// The kind of name, such as `peer name`, `cluster name`, `namespace`, `region` or `zone`.
     pub what: &'static str,
-    /// What was given, cut to 80 characters.
+    /// The rejected name, truncated to 80 characters.
     pub value: String,
-    /// The longest that is allowed, in bytes.
+    /// The maximum length, in bytes.
     pub max: usize,
 }
 
@@ -51,24 +53,25 @@ macro_rules! name_type {
         pub struct $type(Arc<str>);
 
         impl $type {
-            #[doc = concat!("Checks and wraps a ", $what, ".")]
+            #[doc = concat!("Validates and creates a ", $what, ".")]
             ///
             /// # Errors
-            /// [`InvalidName`] when it is too long or has a character that is not printable ASCII.
+            /// Returns [`InvalidName`] if the length is out of range, or if the value contains a
+            /// space or a character that is not printable ASCII.
             pub fn new(value: impl AsRef<str>) -> Result<Self, InvalidName> {
                 let value = value.as_ref();
                 check_name($what, value, $max, $empty_ok)?;
                 Ok(Self(value.into()))
             }
 
-            /// The text.
+            /// Returns the name as a string slice.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
         }
 
-        /// It is hashed and ordered as its text.
+        /// Hashing and ordering are the same as for the string.
         impl Borrow<str> for $type {
             fn borrow(&self) -> &str {
                 &self.0
@@ -90,19 +93,19 @@ macro_rules! name_type {
 }
 
 name_type!(
-    /// A peer's stable name, unique in its cluster; the same across restarts.
+    /// A peer's name, unique in its cluster and stable across restarts.
     PeerName, "peer name", PEER_NAME_BYTES_MAX, false
 );
 name_type!(
-    /// The name that keeps one mesh apart from another on the same network.
+    /// A cluster's name, which separates meshes that share a network.
     ClusterName, "cluster name", CLUSTER_NAME_BYTES_MAX, false
 );
 name_type!(
-    /// The name of one cache, shared by all peers that hold a part of it.
+    /// The name of a cache, shared by all peers that use that cache.
     Namespace, "namespace", NAMESPACE_BYTES_MAX, false
 );
 name_type!(
-    /// A region's or zone's name; empty when the operator named none.
+    /// The name of a region or zone. Empty if none is configured.
     Label, "label", LABEL_BYTES_MAX, true
 );
 
@@ -113,7 +116,8 @@ impl Default for Label {
 }
 
 impl PeerName {
-    /// This name with `~` and eight digits, cut to what fits: for a process whose name another one has.
+    /// Returns this name with `~` and eight hexadecimal digits appended, truncating it to fit. Used
+    /// to resolve a name conflict with another process.
     #[must_use]
     pub fn numbered(&self, number: u32) -> Self {
         const SUFFIX_BYTES: usize = 9;
@@ -122,7 +126,7 @@ impl PeerName {
         Self(format!("{}~{number:08x}", &self.0[..kept]).into())
     }
 
-    /// The short number that stands for this name on the wire.
+    /// Returns the hash that identifies this peer on the wire.
     #[must_use]
     pub fn id(&self) -> PeerId {
         PeerId(rapidhash_v3_seeded(self.0.as_bytes(), &OF_PEERS))
@@ -130,26 +134,27 @@ impl PeerName {
 }
 
 impl ClusterName {
-    /// The number in every packet's clear header; packets with another one are ignored.
+    /// Returns the tag in every packet's cleartext header. Packets with another tag are ignored.
     #[must_use]
     pub fn tag(&self) -> ClusterTag {
         ClusterTag(rapidhash_v3_seeded(self.0.as_bytes(), &OF_CLUSTERS))
     }
 
-    /// The name of the mesh of one region, which has nothing to do with those of others. Keys have the same hashes in all of them.
+    /// Returns the name of one region's mesh. The meshes of different regions are separate, but
+    /// hash keys identically.
     #[must_use]
     pub fn of_region(&self, region: &Label) -> Self {
         // No name has a space.
         Self(format!("{} {region}", self.0).into())
     }
 
-    /// What the names of the meshes of all regions have in common.
+    /// Returns the cluster name without the region suffix.
     #[must_use]
     pub fn common(&self) -> &str {
         self.0.split_once(' ').map_or(&self.0, |(common, _)| common)
     }
 
-    /// The function from keys to hashes for this mesh: a constant of the cluster's name.
+    /// Returns the mesh's key hasher, which depends only on the cluster name.
     #[must_use]
     pub fn key_hasher(&self) -> KeyHasher {
         let seed = rapidhash_v3_seeded(self.common().as_bytes(), &OF_KEYS);
@@ -165,34 +170,36 @@ pub struct PeerId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterTag(pub u64);
 
-/// One process lifetime of a peer; a restart takes a higher one.
+/// A peer's generation: identifies one process lifetime, and increases with each restart.
+#[doc(alias = "generation")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Boot(pub u64);
 
-/// A record's number in its origin's stream. Streams are dense and begin at 1; 0 means "none yet".
+/// A record's sequence number in its origin's stream. Numbers are consecutive from 1, and 0 means
+/// "none yet".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seq(pub u64);
 
 impl Seq {
-    /// The number after this one.
+    /// Returns the next sequence number.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// Where a stream comes from: a peer in one of its lifetimes.
+/// The source of a stream: one generation of one peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// The peer.
     pub peer: PeerId,
-    /// Its lifetime.
+    /// The peer's generation.
     pub boot: Boot,
 }
 
-/// The 64-bit keyed hash that stands for a key on the wire and in the caches.
+/// The seeded 64-bit hash that represents a key on the wire and in caches.
 ///
-/// Two keys with one hash cost an extra miss, never a stale read.
+/// A collision causes an extra miss, never a stale read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
 
@@ -224,14 +231,14 @@ impl fmt::Debug for Origin {
     }
 }
 
-/// Turns keys into [`KeyHash`]es; the same function on every peer of a mesh.
+/// Computes [`KeyHash`]es. Every peer of a mesh uses the same function.
 #[derive(Clone, Debug)]
 pub struct KeyHasher {
     secrets: RapidSecrets,
 }
 
 impl KeyHasher {
-    /// The hash of `key`.
+    /// Returns the hash of `key`.
     #[must_use]
     #[inline]
     pub fn hash(&self, key: &[u8]) -> KeyHash {

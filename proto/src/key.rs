@@ -1,9 +1,9 @@
-//! The secrets of a mesh: keys, the numbers that name them, and the ring a peer holds.
+//! Pre-shared encryption keys, key IDs and the keyring.
 //!
-//! A key is 32 random bytes that every peer of the mesh shares. Packets are never closed with it:
-//! each sender's own key is derived from it (W-41). Its id is derived too, tells nothing about
-//! it, and may be shown, sent and logged. The bytes themselves are wiped when the last copy is
-//! dropped, and no `Debug` shows them.
+//! A key is 32 random bytes shared by every peer of a mesh. It never encrypts packets directly:
+//! each sender derives its own key from it (W-41). The key ID is also derived, reveals nothing
+//! about the key, and is safe to display, send and log. Key bytes are zeroized when the last clone
+//! is dropped, and never appear in `Debug` output.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,21 +17,24 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::limits::KEYS_MAX;
 
-/// Bytes of a key.
+/// Length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// Names a key; never 0, which stands for packets without one (W-5).
+/// The public identifier of a [`Key`], displayed and parsed as 8 hexadecimal digits.
+///
+/// The ID is derived from the key, reveals nothing about it, and is safe to log. It is never 0,
+/// which marks unencrypted packets (W-5 in `proto/WIRE.md`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(u32);
 
 impl KeyId {
-    /// The id with this number; `None` for 0.
+    /// Creates an ID from its numeric value. Returns `None` for 0.
     #[must_use]
     pub const fn new(number: u32) -> Option<Self> {
         if number == 0 { None } else { Some(Self(number)) }
     }
 
-    /// The number in a packet's header.
+    /// Returns the numeric value, as it appears in packet headers.
     #[must_use]
     pub const fn number(self) -> u32 {
         self.0
@@ -60,33 +63,36 @@ impl FromStr for KeyId {
     }
 }
 
-/// What is wrong with a key, or with what was asked of a ring. Never shows a key.
+/// An error from parsing a key or changing a keyring. It never contains key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyError {
-    /// Not the text of a key.
-    #[error("a key is 64 hexadecimal digits")]
+    /// The text is not a key of 64 hexadecimal digits.
+    #[error("invalid key: expected 64 hexadecimal digits")]
     BadText,
-    /// Not the text of a key's id.
-    #[error("a key's id is 8 hexadecimal digits, not all zero")]
+    /// The text is not a key ID of 8 hexadecimal digits, or is all zeros.
+    #[error("invalid key ID: expected 8 hexadecimal digits, not all zero")]
     BadId,
-    /// The same key twice, or two keys with one id.
-    #[error("the key {0} is in the ring already")]
+    /// The keyring already contains this key, or another key with the same ID.
+    #[error("key {0} is already in the keyring")]
     Twice(KeyId),
-    /// The ring is full.
-    #[error("a ring holds at most {KEYS_MAX} keys: drop one that is no longer used")]
+    /// The keyring already contains the maximum of four keys.
+    #[error("the keyring is full (at most {KEYS_MAX} keys); drop an unused key first")]
     Full,
-    /// No such key here.
-    #[error("the key {0} is not in the ring")]
+    /// The keyring contains no key with this ID.
+    #[error("key {0} is not in the keyring")]
     Unknown(KeyId),
-    /// Packets are closed with it.
-    #[error("the key {0} is in use: use another one first")]
+    /// The key cannot be dropped because it encrypts outgoing packets.
+    #[error("cannot drop key {0}: it encrypts outgoing packets; switch to another key first")]
     InUse(KeyId),
-    /// The peer was started without a key.
-    #[error("this peer was started without a key; a key can't be added to a mesh in the clear")]
+    /// The peer was started without a key, and encryption cannot be enabled at run time.
+    #[error("this peer was started without a key; restart it with a key to enable encryption")]
     NoKeys,
 }
 
-/// 32 secret bytes.
+/// A 256-bit pre-shared key that encrypts and authenticates mesh traffic.
+///
+/// Parse one from 64 hexadecimal digits with [`str::parse`]. The bytes are zeroized when the last
+/// clone is dropped. `Debug` prints only the [`KeyId`], and comparison takes constant time.
 #[derive(Clone)]
 pub struct Key {
     secret: Arc<Zeroizing<[u8; KEY_BYTES]>>,
@@ -94,7 +100,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// The key with these bytes, which must come from a generator fit for secrets.
+    /// Creates a key from bytes, which must come from a cryptographically secure random generator.
     #[must_use]
     pub fn from_bytes(mut bytes: [u8; KEY_BYTES]) -> Self {
         let secret = Zeroizing::new(bytes);
@@ -105,13 +111,13 @@ impl Key {
         Self { secret: Arc::new(secret), id }
     }
 
-    /// Its name.
+    /// Returns the key's public identifier.
     #[must_use]
     pub const fn id(&self) -> KeyId {
         self.id
     }
 
-    /// The key as 64 hexadecimal digits.
+    /// Returns the secret key as 64 hexadecimal digits, in a string that is zeroized on drop.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(2 * KEY_BYTES));
@@ -123,7 +129,7 @@ impl Key {
         text
     }
 
-    /// The secret of a link between gateways that have this key.
+    /// Derives the secret for links between region gateways that share this key.
     #[must_use]
     pub fn of_link(&self) -> Zeroizing<[u8; KEY_BYTES]> {
         let mut secret = Zeroizing::new([0; KEY_BYTES]);
@@ -140,7 +146,7 @@ impl Key {
 impl FromStr for Key {
     type Err = KeyError;
 
-    /// Reads 64 hexadecimal digits; spaces around them are left out.
+    /// Parses 64 hexadecimal digits, ignoring leading and trailing whitespace.
     fn from_str(text: &str) -> Result<Self, KeyError> {
         let text = text.trim().as_bytes();
         if text.len() != 2 * KEY_BYTES {
@@ -207,17 +213,19 @@ fn expand(prk: &[u8; 32], info: &[u8], out: &mut [u8]) {
         .expect("invariant: nothing asks for more than 255 hashes");
 }
 
-/// The keys a peer accepts; the first one closes its own packets. Empty in a mesh without keys.
+/// The keys a peer accepts. The first, or primary, key encrypts outgoing packets.
+///
+/// The keyring is empty in an unencrypted mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyring {
     keys: Vec<Key>,
 }
 
 impl Keyring {
-    /// A ring of these keys; the first one closes packets.
+    /// Creates a keyring. The first key becomes the primary key.
     ///
     /// # Errors
-    /// [`KeyError::Twice`] or [`KeyError::Full`].
+    /// Returns [`KeyError::Twice`] for a duplicate ID, or [`KeyError::Full`] for too many keys.
     pub fn new(keys: impl IntoIterator<Item = Key>) -> Result<Self, KeyError> {
         let mut ring = Self::default();
         for key in keys {
@@ -226,33 +234,33 @@ impl Keyring {
         Ok(ring)
     }
 
-    /// Whether packets travel in the clear.
+    /// Returns `true` if there are no keys, so packets are unencrypted.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// The key that closes packets.
+    /// Returns the primary key, which encrypts outgoing packets.
     #[must_use]
     pub fn sealing(&self) -> Option<&Key> {
         self.keys.first()
     }
 
-    /// The key with this id.
+    /// Returns the key with this ID.
     #[must_use]
     pub fn find(&self, id: KeyId) -> Option<&Key> {
         self.keys.iter().find(|key| key.id == id)
     }
 
-    /// Every id; the first one closes packets.
+    /// Returns the IDs of all keys, starting with the primary key.
     pub fn ids(&self) -> impl Iterator<Item = KeyId> {
         self.keys.iter().map(Key::id)
     }
 
-    /// Accepts one more key; the first one also closes packets.
+    /// Adds a key. If the keyring was empty, it becomes the primary key.
     ///
     /// # Errors
-    /// [`KeyError::Twice`] or [`KeyError::Full`].
+    /// Returns [`KeyError::Twice`] for a duplicate ID, or [`KeyError::Full`] at the limit.
     pub fn add(&mut self, key: Key) -> Result<(), KeyError> {
         if self.find(key.id).is_some() {
             return Err(KeyError::Twice(key.id));
@@ -264,20 +272,20 @@ impl Keyring {
         Ok(())
     }
 
-    /// Closes packets with this key from now on.
+    /// Makes this key the primary key.
     ///
     /// # Errors
-    /// [`KeyError::Unknown`].
+    /// Returns [`KeyError::Unknown`] if the key is not in the keyring.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let at = self.keys.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
         self.keys[..=at].rotate_right(1);
         Ok(())
     }
 
-    /// No longer accepts this key.
+    /// Removes a key.
     ///
     /// # Errors
-    /// [`KeyError::Unknown`], or [`KeyError::InUse`] for the key that closes packets.
+    /// Returns [`KeyError::Unknown`] if the key is absent, or [`KeyError::InUse`] if it is primary.
     pub fn drop_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let at = self.keys.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
         if at == 0 {

@@ -1,7 +1,7 @@
-//! Sets of numbers kept as sorted, disjoint, inclusive ranges.
+//! Sets of integers, stored as sorted, disjoint, inclusive ranges.
 //!
-//! Used for what a peer has applied above its contiguous mark, and for what is missing below a
-//! head. The number of ranges is the caller's to bound: [`RangeSet::ranges`] tells it.
+//! Used for the records applied beyond a stream's contiguous prefix, and for gaps below its head.
+//! The caller must bound the number of ranges, which [`RangeSet::ranges`] returns.
 
 /// A set of `u64`, stored as sorted, disjoint, non-adjacent inclusive ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -10,43 +10,43 @@ pub struct RangeSet {
 }
 
 impl RangeSet {
-    /// The empty set.
+    /// Creates an empty set.
     #[must_use]
     pub const fn new() -> Self {
         Self { ranges: Vec::new() }
     }
 
-    /// Whether the set has no number.
+    /// Returns `true` if the set is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// How many disjoint ranges the set is made of.
+    /// Returns the number of disjoint ranges.
     #[must_use]
     pub const fn ranges(&self) -> usize {
         self.ranges.len()
     }
 
-    /// The ranges, ascending, both ends included.
+    /// Returns the inclusive ranges in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.ranges.iter().copied()
     }
 
-    /// Whether `value` is in the set.
+    /// Returns `true` if `value` is in the set.
     #[must_use]
     pub fn contains(&self, value: u64) -> bool {
         let at = self.ranges.partition_point(|&(_, hi)| hi < value);
         self.ranges.get(at).is_some_and(|&(lo, _)| lo <= value)
     }
 
-    /// The greatest number in the set.
+    /// Returns the greatest number in the set.
     #[must_use]
     pub fn last(&self) -> Option<u64> {
         self.ranges.last().map(|&(_, hi)| hi)
     }
 
-    /// How many numbers the set has.
+    /// Returns the number of integers in the set.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.ranges.iter().map(|&(lo, hi)| hi - lo + 1).sum()
@@ -77,7 +77,7 @@ impl RangeSet {
         }
     }
 
-    /// If the set begins right after `mark`, takes that range off and returns its end.
+    /// Removes the first range if it begins immediately after `mark`, and returns its end.
     pub fn take_adjacent(&mut self, mark: u64) -> Option<u64> {
         let &(lo, hi) = self.ranges.first()?;
         (lo <= mark + 1).then(|| {
@@ -86,7 +86,7 @@ impl RangeSet {
         })
     }
 
-    /// The parts of `lo..=hi` that are not in the set, ascending.
+    /// Returns the parts of `lo..=hi` that are not in the set, in ascending order.
     pub fn gaps(&self, lo: u64, hi: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
         let mut next = (lo <= hi).then_some(lo);
         let mut at = self.ranges.partition_point(|&(_, end)| end < lo);

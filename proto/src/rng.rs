@@ -1,8 +1,8 @@
-//! Random draws from an injected seed: the same seed gives the same draws, for ever.
+//! A deterministic random number generator: the same seed always gives the same sequence.
 //!
-//! Used to choose peers and jitter. Nothing secret depends on it.
+//! Used for peer selection and jitter. It is not cryptographically secure.
 
-/// The finaliser of splitmix64: every input bit moves every output bit.
+/// Applies the splitmix64 finaliser, in which every input bit affects every output bit.
 #[must_use]
 pub const fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -17,19 +17,19 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// The generator that begins at `seed`.
+    /// Creates a generator from a seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub const fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.state)
     }
 
-    /// A number below `n`; zero when `n` is zero. The bias for n far below 2^64 is negligible.
+    /// Returns a number below `n`, or 0 if `n` is 0. The bias is negligible for `n` far below 2^64.
     pub fn below(&mut self, n: usize) -> usize {
         let wide = u128::from(self.next()) * (n as u128);
         usize::try_from(wide >> 64).expect("invariant: below n, which is a usize")

@@ -1,27 +1,27 @@
-//! Shards of the hash, and what a range of records touched in terms of them.
+//! Hash shards, used to flush only the part of a cache that lost records may have affected.
 //!
-//! Each namespace is cut into [`SHARDS`] by eight bits of the key hash. What a peer still knows of
-//! records it no longer logs is a [`Touched`]: which shards of which namespaces they could have hit.
-//! It only ever grows too large, never too small: dropping what it names is always enough.
+//! Eight bits of the key hash divide each namespace into [`SHARDS`] shards. Records evicted from
+//! the log are summarised as a [`Touched`]: the shards of each namespace that they may have
+//! affected. It is an over-approximation, so invalidating it is always sufficient.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::id::{KeyHash, Namespace};
 
-/// Shards of a namespace: a set of them takes 32 bytes, and a range of a few dozen records leaves
-/// most of a cache alone.
+/// Number of shards per namespace. A set of them takes 32 bytes, and flushing for a few dozen
+/// records leaves most of a cache intact.
 pub const SHARDS: usize = 256;
 /// Where the eight bits lie. Not at the top, which hash tables use to tell entries apart, nor at the
 /// bottom, by which they place them.
 const SHARD_SHIFT: u32 = 40;
 const WORDS: usize = SHARDS / 64;
 
-/// Namespaces that one [`Touched`] tells apart; one more, and it means all of them. Some times what
-/// one batch can hold.
+/// Maximum number of namespaces that a [`Touched`] tracks individually, several times the limit of
+/// a batch. Beyond it, the set covers everything.
 pub const TOUCHED_NAMESPACES_MAX: usize = 64;
 
-/// The shard a hash falls into, below [`SHARDS`].
+/// Returns the shard of a hash, which is less than [`SHARDS`].
 #[must_use]
 pub const fn shard_of(hash: KeyHash) -> usize {
     // Widening: the mask leaves eight bits.
@@ -33,65 +33,65 @@ pub const fn shard_of(hash: KeyHash) -> usize {
 pub struct ShardSet([u64; WORDS]);
 
 impl ShardSet {
-    /// No shard.
+    /// The empty set.
     pub const NONE: Self = Self([0; WORDS]);
-    /// Every shard.
+    /// The set of all shards.
     pub const ALL: Self = Self([u64::MAX; WORDS]);
 
-    /// The set with exactly these bits, shard 0 being the lowest of the first word.
+    /// Creates a set from a bitmap. Shard 0 is the lowest bit of the first word.
     #[must_use]
     pub const fn from_words(words: [u64; WORDS]) -> Self {
         Self(words)
     }
 
-    /// The bits, shard 0 being the lowest of the first word.
+    /// Returns the bitmap. Shard 0 is the lowest bit of the first word.
     #[must_use]
     pub const fn words(&self) -> [u64; WORDS] {
         self.0
     }
 
-    /// Adds a shard. Numbers from [`SHARDS`] on wrap.
+    /// Adds a shard, modulo [`SHARDS`].
     pub const fn insert(&mut self, shard: usize) {
         self.0[shard / 64 % WORDS] |= 1 << (shard % 64);
     }
 
-    /// Whether a shard is in the set.
+    /// Returns `true` if the shard is in the set.
     #[must_use]
     pub const fn contains(&self, shard: usize) -> bool {
         self.0[shard / 64 % WORDS] & (1 << (shard % 64)) != 0
     }
 
-    /// How many shards the set has.
+    /// Returns the number of shards in the set.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether the set has no shard.
+    /// Returns `true` if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::NONE
     }
 
-    /// Whether the set has every shard.
+    /// Returns `true` if the set contains every shard.
     #[must_use]
     pub fn is_all(&self) -> bool {
         *self == Self::ALL
     }
 
-    /// The shards in either set.
+    /// Returns the shards that are in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at] | other.0[at]))
     }
 
-    /// The shards in both sets.
+    /// Returns the shards that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at] & other.0[at]))
     }
 
-    /// The shards, ascending.
+    /// Returns the shards in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
         (0..SHARDS).filter(|&shard| self.contains(shard))
     }
@@ -106,7 +106,7 @@ impl fmt::Debug for ShardSet {
     }
 }
 
-/// What some records could have hit: shards of every namespace, and shards of named ones.
+/// The shards that some records may have affected, both in all namespaces and in named ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
     everywhere: ShardSet,
@@ -115,13 +115,13 @@ pub struct Touched {
 }
 
 impl Touched {
-    /// All of every namespace.
+    /// Returns the set that covers every shard of every namespace.
     #[must_use]
     pub fn everything() -> Self {
         Self { everywhere: ShardSet::ALL, within: BTreeMap::new() }
     }
 
-    /// Adds shards of a namespace. One namespace too many makes it everything.
+    /// Adds shards of a namespace. Beyond [`TOUCHED_NAMESPACES_MAX`], the set covers everything.
     pub fn add(&mut self, namespace: &Namespace, shards: &ShardSet) {
         if shards.is_empty() {
             return;
@@ -135,7 +135,7 @@ impl Touched {
         }
     }
 
-    /// As [`add`](Self::add), by the namespace's name. One that is not valid makes it everything.
+    /// Like [`add`](Self::add), but takes a string. An invalid name makes the set cover everything.
     pub fn add_by_name(&mut self, name: &str, shards: &ShardSet) {
         if let Some(held) = self.within.get_mut(name) {
             *held = held.union(shards);
@@ -147,7 +147,7 @@ impl Touched {
         }
     }
 
-    /// Adds what another one names.
+    /// Adds everything that `other` covers.
     pub fn merge(&mut self, other: &Self) {
         self.everywhere = self.everywhere.union(&other.everywhere);
         if self.is_everything() {
@@ -158,7 +158,7 @@ impl Touched {
         }
     }
 
-    /// The part that lies in `shards`.
+    /// Returns the part of the set that lies within `shards`.
     #[must_use]
     pub fn restricted_to(&self, shards: &ShardSet) -> Self {
         let within = self
@@ -170,7 +170,7 @@ impl Touched {
         Self { everywhere: self.everywhere.intersection(shards), within }
     }
 
-    /// The same namespaces with all of their shards.
+    /// Returns the same namespaces, widened to all their shards.
     #[must_use]
     pub fn whole_namespaces(&self) -> Self {
         let within = self.within.keys().map(|name| (name.clone(), ShardSet::ALL)).collect();
@@ -178,36 +178,36 @@ impl Touched {
         Self { everywhere, within }
     }
 
-    /// Shards that are touched in every namespace.
+    /// Returns the shards that are affected in every namespace.
     #[must_use]
     pub const fn everywhere(&self) -> &ShardSet {
         &self.everywhere
     }
 
-    /// Namespaces that are touched by name, and in which shards.
+    /// Returns the individually tracked namespaces and their affected shards.
     pub fn within(&self) -> impl ExactSizeIterator<Item = (&Namespace, &ShardSet)> {
         self.within.iter()
     }
 
-    /// Whether all of every namespace is touched.
+    /// Returns `true` if the set covers every shard of every namespace.
     #[must_use]
     pub fn is_everything(&self) -> bool {
         self.everywhere.is_all()
     }
 
-    /// Whether nothing is touched.
+    /// Returns `true` if the set is empty.
     #[must_use]
     pub fn is_nothing(&self) -> bool {
         self.everywhere.is_empty() && self.within.is_empty()
     }
 
-    /// Whether it names shards, as opposed to whole namespaces or everything.
+    /// Returns `true` if the set names individual shards rather than only whole namespaces.
     #[must_use]
     pub fn names_shards(&self) -> bool {
         self.everywhere.is_empty() && self.within.values().any(|shards| !shards.is_all())
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         assert!(self.within.len() <= TOUCHED_NAMESPACES_MAX, "too many namespaces");
         assert!(self.within.values().all(|shards| !shards.is_empty()), "an empty set");

@@ -1,18 +1,20 @@
-//! Time as the core sees it: numbers handed in by the driver.
+//! Time types for the sans-I/O core, and a latency histogram.
 //!
-//! The core never reads a clock. [`Instant`] is monotonic and local to one peer; [`Wall`] is the
-//! operating system's calendar time and is used only for hybrid clocks and boot numbers. Both are
-//! plain integers, so a run with the same inputs replays byte for byte.
+//! The core never reads a clock: the driver passes the time in. [`Instant`] is monotonic and local
+//! to one peer. [`Wall`] is wall-clock time, used only for hybrid logical clocks and generations.
+//! Both are plain integers, so a run with the same inputs replays byte for byte.
 
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
-/// A host's clock runs faster or slower than true time by at most one part in so many: a time service
-/// that corrects a clock slews it for minutes, and Linux lets it do so by a tenth.
+/// Assumed maximum clock drift, as one part in this number. A time service can slew a clock for
+/// minutes, and Linux allows a rate error of up to 10%.
 pub const SLEW_ONE_IN: u32 = 10;
 
-/// How much a host's clock may show before so much true time can have passed, however it is slewed: a
-/// clock that is slow by a tenth shows nine tenths of it.
+/// Shortens `time` by the worst-case clock slew.
+///
+/// While a host's clock shows less than the result, less than `time` has really elapsed, even if
+/// the clock runs 10% slow.
 #[must_use]
 pub fn unslewed(time: Duration) -> Duration {
     time - time / (SLEW_ONE_IN - 1)
@@ -28,19 +30,19 @@ impl Instant {
     /// The driver's origin of time.
     pub const ZERO: Self = Self(0);
 
-    /// The instant `nanos` nanoseconds after the driver's origin.
+    /// Creates the instant `nanos` nanoseconds after the driver's origin.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the driver's origin.
+    /// Returns the nanoseconds since the driver's origin.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// How long ago `earlier` was, or zero if it lies in the future.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub const fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -71,7 +73,8 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// How long things took: how many took no longer than each of some bounds, and all of them together.
+/// A histogram of durations, with fixed buckets from 100 µs to 30 s.
+#[doc(alias = "histogram")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     /// By [`BOUNDS`](Self::BOUNDS), and last those that took longer.
@@ -80,32 +83,39 @@ pub struct Times {
 }
 
 impl Times {
-    /// In microseconds.
+    /// Inclusive upper bounds of the buckets, in microseconds. One more bucket counts longer
+    /// durations.
     pub const BOUNDS: [u64; 12] = [
         100, 300, 1_000, 3_000, 10_000, 30_000, 100_000, 300_000, 1_000_000, 3_000_000, 10_000_000,
         30_000_000,
     ];
 
-    /// Of what was counted by [`place_of`](Self::place_of).
+    /// Creates a histogram from per-bucket counts, indexed by [`place_of`](Self::place_of), and the
+    /// sum of all durations.
     #[must_use]
     pub const fn of(counts: [u64; Self::BOUNDS.len() + 1], sum: Duration) -> Self {
         Self { counts, sum }
     }
 
-    /// Where a time counts: the place of the least bound that it does not exceed.
+    /// Returns the index of the bucket for `time`: that of the lowest bound it does not exceed, or
+    /// `BOUNDS.len()` if it exceeds them all.
     #[must_use]
     pub fn place_of(time: Duration) -> usize {
         let within = |&bound: &u64| time <= Duration::from_micros(bound);
         Self::BOUNDS.iter().position(within).unwrap_or(Self::BOUNDS.len())
     }
 
-    /// One more.
+    /// Records one duration.
+    #[doc(alias("observe", "record"))]
     pub fn note(&mut self, time: Duration) {
         self.counts[Self::place_of(time)] += 1;
         self.sum += time;
     }
 
-    /// For each bound, in seconds, how many took no longer.
+    /// Returns each upper bound in seconds, with the number of durations at or below it.
+    ///
+    /// These are the buckets of a Prometheus histogram. For the `+Inf` bucket, use the count from
+    /// [`total`](Self::total).
     pub fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         let bounds = Self::BOUNDS.map(|bound| Duration::from_micros(bound).as_secs_f64());
         let sum = self.counts.iter().scan(0, |sum, count| {
@@ -115,44 +125,44 @@ impl Times {
         bounds.into_iter().zip(sum.collect::<Vec<u64>>())
     }
 
-    /// How many there were, and how long they took together.
+    /// Returns the number of recorded durations and their sum.
     #[must_use]
     pub fn total(&self) -> (u64, Duration) {
         (self.counts.iter().sum(), self.sum)
     }
 }
 
-/// Calendar time: microseconds since the Unix epoch, as the operating system tells it.
+/// Wall-clock time, in microseconds since the Unix epoch.
 ///
-/// May jump, in both directions. Nothing that guards correctness compares it across peers.
+/// It can jump in either direction. No correctness check in this crate compares it across peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Wall(u64);
 
 impl Wall {
-    /// The calendar time `micros` microseconds after the Unix epoch.
+    /// Creates the time `micros` microseconds after the Unix epoch.
     #[must_use]
     pub const fn from_micros(micros: u64) -> Self {
         Self(micros)
     }
 
-    /// Microseconds since the Unix epoch.
+    /// Returns the microseconds since the Unix epoch.
     #[must_use]
     pub const fn as_micros(self) -> u64 {
         self.0
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0 / 1_000
     }
 }
 
-/// Both clocks, read together by the driver and handed in with each input.
+/// Monotonic and wall-clock time, read together by the driver and passed with each input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic time.
     pub at: Instant,
-    /// Calendar time.
+    /// Wall-clock time.
     pub wall: Wall,
 }

@@ -1,15 +1,11 @@
-//! Single flight: one load of a key at a time, whoever asks for it.
+//! Single-flight loading: concurrent misses of one key share one load and its result.
 //!
-//! In: callers that missed a key, each with a loader. Out: to all who wait for one load, its value or
-//! its error.
+//! A load is a shared future that its waiters poll. It continues if the caller that started it is
+//! cancelled, and is dropped with its last waiter. Nothing is spawned, so no runtime is needed.
 //!
-//! A load is a future of its own, and whoever waits for it drives it. So it goes on when the caller
-//! that began it gives up, as long as anybody else waits, and ends with the last of them. Nothing is
-//! spawned, and no runtime is needed.
-//!
-//! The value is stored once, by the load, and fenced by the moment the load began. A caller that comes
-//! after an invalidation of the key, or when the load is older than the cache's bound on staleness
-//! allows, does not join it but begins another; the old one goes on for those who wait for it.
+//! The load stores its value once, fenced by the time it began. A caller does not join a load that
+//! began before an invalidation of the key, or that is older than the staleness bound allows. It
+//! starts a new load, and the old one continues for its existing waiters.
 //!
 //! Invariant: a load is in the table only while a caller holds it, so the table is bounded by the
 //! number of callers. Loaders, values and errors are neither called nor dropped under its locks.
@@ -46,14 +42,14 @@ enum Failed {
     Panicked,
 }
 
-/// Why a caller has no value.
+/// The reason a load produced no value.
 #[derive(Debug)]
 pub enum LoadFailure<E> {
-    /// The loader failed; all who waited share its error.
+    /// The loader failed. All waiters share its error.
     Loader(Arc<E>),
     /// The loader panicked.
     Panicked,
-    /// The load waits for the caller, which is a load itself.
+    /// Waiting would deadlock: the caller is itself a load that this load is waiting for.
     Recursive,
 }
 
@@ -76,25 +72,27 @@ struct Flight<V: Send + Sync + 'static> {
 
 type Part<V> = HashMap<Name, Flight<V>>;
 
-/// The loads of one namespace that are under way.
+/// The in-flight loads of one namespace.
 pub struct Flights<V: Send + Sync + 'static> {
     parts: [Mutex<Part<V>>; PARTS],
 }
 
-/// A cache: loads hold it while they run.
+/// A cache that supports single-flight loading. Each load keeps the cache alive while it runs.
 pub trait Loads: Send + Sync + 'static {
-    /// Of its values.
+    /// The type of the cached values.
     type Value: Clone + Send + Sync + 'static;
-    /// What a loader says of how its value is to be kept.
+    /// Per-entry options that a loader can return with its value.
     type Options: Default + Send + 'static;
 
-    /// Where values are stored.
+    /// Returns the store that receives loaded values.
     fn store(&self) -> &Store<Self::Value>;
-    /// Its loads under way.
+    /// Returns the table of in-flight loads.
     fn flights(&self) -> &Flights<Self::Value>;
-    /// Stores a copy of what a load has brought that began with this ticket, unless something came over it, or too many
-    /// values wait to be dropped. Returns whether who joined the load may not have the value unless it is stored: it has tags, of
-    /// which they know nothing, or it is older than the load.
+    /// Stores a copy of a loaded value, unless it was invalidated after `began` or too many values
+    /// are waiting to be dropped.
+    ///
+    /// Returns `true` if callers that joined the load may use the value only if it was stored. That
+    /// is the case if it has tags, which they could not check, or is older than the load.
     fn fill(
         &self,
         began: Ticket,
@@ -124,10 +122,10 @@ impl<C: Loads> Drop for Place<C> {
     }
 }
 
-/// The value of a key that was missed: loaded, unless somebody else does so already.
+/// Loads a key after a miss, or joins a load of the key that is already in flight.
 ///
 /// # Errors
-/// [`LoadFailure`].
+/// Returns [`LoadFailure`] if the loader fails or panics, or if waiting would deadlock.
 pub async fn load<C, F, L, B, E>(
     cache: &Arc<C>,
     hash: KeyHash,
@@ -170,12 +168,12 @@ where
     }
 }
 
-/// What a loader brings.
+/// A loader's output: a value and its entry options.
 #[derive(Clone, Copy, Debug)]
 pub struct Brought<V, O> {
     /// The value.
     pub value: V,
-    /// How it is to be kept.
+    /// Options for storing the value.
     pub options: O,
 }
 
@@ -185,17 +183,17 @@ impl<V, O: Default> From<V> for Brought<V, O> {
     }
 }
 
-/// What a load came to.
+/// The result of a successful load.
 #[derive(Clone, Copy, Debug)]
 pub struct Landed<V> {
     /// The value.
     pub value: V,
-    /// A tag of it was invalidated, it is too stale, or it is not stored for another reason: who joined the load may have come
-    /// after that, and must not have it.
+    /// Whether callers that joined the load must not use the value. It is too stale, or was not
+    /// stored, for example because a tag was invalidated, and they may have joined after that.
     pub is_overtaken: bool,
 }
 
-/// A caller's share in a load.
+/// A caller's handle to a shared load.
 pub struct Share<V: Send + Sync + 'static, E> {
     id: LoadId,
     is_new: bool,
@@ -204,28 +202,29 @@ pub struct Share<V: Send + Sync + 'static, E> {
 }
 
 impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
-    /// Gives it up. What the load holds of the application may go with it.
+    /// Stops waiting for the load. This may drop application state that the load owns.
     pub fn leave(self) {
         quietly(|| drop(self.load));
     }
 
-    /// Whether the caller has begun it.
+    /// Returns `true` if this caller started the load.
     pub const fn is_new(&self) -> bool {
         self.is_new
     }
 
-    /// To be held by who waits for it, if that may be a load itself.
+    /// Registers the caller for deadlock detection. A caller that may itself be a load must hold
+    /// the result while it waits.
     ///
     /// # Errors
-    /// [`Recursive`], if the load waits for the caller.
+    /// Returns [`Recursive`] if the load is already waiting for the caller.
     pub fn wait(&self) -> Result<Option<Wait>, Recursive> {
         Wait::begin(self.id)
     }
 
-    /// Drives the load until it has ended, and returns what it came to.
+    /// Polls the load to completion and returns its result.
     ///
     /// # Errors
-    /// [`LoadFailure`].
+    /// Returns [`LoadFailure`] if the load did not produce a value.
     pub async fn ended(self) -> Result<Landed<V>, LoadFailure<E>> {
         self.load.ended().await;
         self.output()
@@ -252,8 +251,10 @@ thread_local! {
     static ALONE: RefCell<Vec<(usize, KeyHash)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// In a fork: loads that were under way stay so for ever, and so may be the locks of the tables. So
-/// nothing is shared, and only a load that asks for its own key is found out.
+/// Runs a loader without sharing it, for use in a forked child.
+///
+/// After a fork, inherited loads never finish and the tables may stay locked. Deadlock detection is
+/// limited to a load that requests its own key.
 pub async fn alone<V, F, L, E>(what: (usize, KeyHash), loader: F) -> Result<V, LoadFailure<E>>
 where
     F: FnOnce() -> L,
@@ -273,7 +274,8 @@ where
     loaded.await.ok_or(LoadFailure::Panicked)?.map_err(|error| LoadFailure::Loader(Arc::new(error)))
 }
 
-/// The load of the key that is under way, if its value will do for who comes now; else a new one.
+/// Joins the key's in-flight load if its result is fresh enough for a new caller, and otherwise
+/// starts a new load.
 pub fn join<C, F, L, B, E>(
     cache: &Arc<C>,
     hash: KeyHash,
@@ -343,8 +345,8 @@ impl<V: Send + Sync + 'static> Flights<V> {
         self.parts[part].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a load of a key is under way whose value will do for who comes now, and whose error would be
-    /// an `E`.
+    /// Returns `true` if the key has an in-flight load with error type `E` that a new caller could
+    /// join.
     pub fn is_loading<E: 'static>(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
         // In a fork they stay under way for ever, and so may be the lock.
         if !store.is_here() {
@@ -355,7 +357,7 @@ impl<V: Send + Sync + 'static> Flights<V> {
         table.get(&name).is_some_and(|flight| store.is_current(hash, key, flight.began))
     }
 
-    /// The same, whatever its error would be. Looks through many that are under way.
+    /// Like [`is_loading`](Self::is_loading), but for any error type. Scans the in-flight loads.
     pub fn has_any(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
         store.is_here()
             && self
@@ -364,7 +366,7 @@ impl<V: Send + Sync + 'static> Flights<V> {
                 .any(|((of, _), flight)| **of == *key && store.is_current(hash, key, flight.began))
     }
 
-    /// How many are under way.
+    /// Returns the number of in-flight loads.
     pub fn count(&self) -> usize {
         (0..PARTS).map(|part| self.part(part).len()).sum()
     }

@@ -1,11 +1,11 @@
-//! A future that many wait for, driven by whichever of them is polled.
+//! A shared future, driven by whichever of its waiters is polled.
 //!
-//! Callers leave their wakers. When the future can go on, all of them are woken, as any may have gone
-//! meanwhile. A caller that comes while another polls the future is told to wait, and is woken when that
-//! has ended: the other one may never come back.
+//! When the future can make progress, all waiters are woken, because any of them may have been
+//! cancelled. A waiter that arrives during another waiter's poll is woken when that poll ends,
+//! because the other waiter may never be polled again.
 //!
-//! Neither the future nor a waker is called or dropped under a lock: a waker may run the executor's code at
-//! once, and that may drop other callers.
+//! Neither the future nor a waker is called or dropped under a lock: a waker may run executor code
+//! immediately, and that code may drop other waiters.
 
 use std::collections::BTreeMap;
 use std::mem;

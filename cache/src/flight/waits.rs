@@ -1,10 +1,8 @@
-//! Loads that wait for loads: refuses a wait that could never end.
+//! Deadlock detection for loads that wait for other loads.
 //!
-//! In: which load is being polled on this thread, and which other it begins to wait for. Out: leave to
-//! wait, or the news that the other one waits for it already, by however many between.
-//!
-//! A load is known to wait for what its own future asks for, whoever polls that. What it asks for in a
-//! task or on a thread of its own is not seen here.
+//! A wait-for graph records which load each polled load is waiting for, and rejects a wait that
+//! would close a cycle. Only waits in a load's own future are visible, whichever task polls it.
+//! Waits in a task or thread that the load spawns are not detected.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,11 +65,11 @@ impl Drop for Polled {
     }
 }
 
-/// The load that was to be waited for waits for the one that asks.
+/// The error returned when waiting for a load would deadlock, because it waits for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recursive;
 
-/// One load waits for another, until this is dropped.
+/// An edge in the wait-for graph, removed when this is dropped.
 #[derive(Debug)]
 pub struct Wait {
     who: LoadId,

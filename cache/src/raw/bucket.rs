@@ -1,9 +1,9 @@
-//! One cache line of the table: seven slots, their marks, the way to more.
+//! A hash bucket in one cache line: seven slots, their access marks, and an overflow link.
 //!
-//! A slot's word is a pointer to a node with a tag in its upper bits, so that a look-up follows a
-//! wrong pointer once in some thousands of times. A mark counts how often a slot was found lately;
-//! readers write it without agreeing, since a lost count does no harm. Everything else is written
-//! by one writer at a time: the one that holds the lock of the bucket's shard.
+//! A slot is a node pointer with a hash fingerprint (`Tag`) in its upper bits, so only one lookup
+//! in thousands follows a wrong pointer. A mark counts recent hits. Readers update marks without
+//! synchronisation, because a lost count is harmless. Everything else is written only under the
+//! lock of the bucket's shard.
 
 use std::ptr::{self, NonNull};
 

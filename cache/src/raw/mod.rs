@@ -1,16 +1,16 @@
-//! Entries in shared memory: the only unsafe code of the cache.
+//! Entry memory shared with lock-free readers. This is the cache's only unsafe code.
 //!
-//! A reader holds a [`Guard`](crate::sync::Guard) and follows pointers; a writer takes a pointer out
-//! of its slot by an atomic exchange, so that each node is taken out once, and gives it to
-//! [`RetiredNodes`], which frees it when every guard of that moment is gone. So memory stays safe
-//! whatever callers do: locks above this module order changes, they protect no memory.
+//! A reader holds an epoch [`Guard`](crate::sync::Guard) while it follows pointers. A writer
+//! unlinks a node with an atomic swap, so each node is unlinked once, and passes it to
+//! [`RetiredNodes`], which frees it after all guards held at that time are dropped. Memory safety
+//! does not depend on callers: the locks above this module only order changes.
 //!
-//! | file | what it holds |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `node` | one entry in one allocation: header, value, tags, key |
-//! | `bucket` | one cache line: seven slots, their marks, the way to more |
-//! | `zeroed` | memory for tables, taken as it is used |
-//! | `retired` | nodes that were taken out, until nobody can be reading them |
+//! | `node` | One entry in one allocation: header, value, tags and key |
+//! | `bucket` | One cache line: seven slots, access marks and an overflow link |
+//! | `zeroed` | Lazily committed memory for tables |
+//! | `retired` | Deferred reclamation of unlinked nodes |
 
 mod bucket;
 mod node;

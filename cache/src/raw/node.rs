@@ -1,7 +1,7 @@
-//! One entry in one allocation: header, value, tags, key.
+//! A cache entry in a single allocation: header, value, tags and key.
 //!
-//! A node is written once, before it can be seen, and read by many; only its expiry moves. It is
-//! freed once, by whoever holds it as [`Fresh`].
+//! A node is initialised before it is published, and only its expiry changes afterwards. It is
+//! freed once, by the [`Fresh`] that owns it.
 //!
 //! Layout: [`Node`], then the tags (`u32` each), then the bytes of the key.
 

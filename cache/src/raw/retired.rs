@@ -1,12 +1,11 @@
-//! Nodes that were taken out, until nobody can be reading them, and from then until they are freed.
+//! Deferred reclamation of unlinked nodes.
 //!
-//! A shard collects what it retires and hands it over by the [`BATCH`]. When all guards of that
-//! moment are gone, the batch comes to the store's [`Garbage`]. Where freeing is a matter of memory,
-//! it waits there for the writers that follow, who free a little at a time. Where it runs code of the
-//! application, it goes on to the thread that drops such values.
+//! A shard retires nodes in groups of [`BATCH`]. After all guards held at that time are dropped,
+//! the batch moves to the store's [`Garbage`]. If dropping the values only frees memory, later
+//! writers free them incrementally. If it runs application code, the batch goes to the drop thread.
 //!
-//! Readers never free anything: the writer that runs the collector only moves batches from one list
-//! to another.
+//! Readers never free anything, and the writer that runs the collector only moves batches between
+//! lists.
 
 use std::ptr::NonNull;
 use std::sync::Arc;

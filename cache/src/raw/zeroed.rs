@@ -1,7 +1,7 @@
-//! Memory that begins as zeros, and is taken from the system page by page as it is written to.
+//! Zero-initialised memory that the operating system commits page by page on first write.
 //!
-//! An allocator gives large blocks like this only until the first of them is freed: the next may be
-//! an old one, which it has to clear, and so takes as a whole. Hence large blocks are mapped here.
+//! An allocator may satisfy a large request with a recycled block, and clearing that block commits
+//! all of it. Large blocks are therefore mapped directly.
 
 use std::alloc::{self, Layout};
 use std::ops::{Deref, DerefMut};
@@ -47,10 +47,10 @@ unsafe impl<V> Zeroable for Bucket<V> {
     }
 }
 
-/// The system has no memory for a table.
+/// The error returned when the memory for a table cannot be allocated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoMemory {
-    /// What was asked for.
+    /// The requested size, in bytes.
     pub bytes: usize,
 }
 

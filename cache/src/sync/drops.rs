@@ -1,7 +1,7 @@
-//! Where values of the application are dropped: on a thread of their own, since their `Drop` is
-//! [foreign](super::foreign) code.
+//! The drop thread, which runs the destructors of application values. See
+//! [`foreign`](super::foreign).
 //!
-//! How much waits there is bounded by those who leave it: see `Garbage` in `cache::raw`.
+//! Callers are responsible for bounding its queue. See `Garbage` in `raw`.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -13,23 +13,23 @@ static PANICS: AtomicU64 = AtomicU64::new(0);
 /// Whole stores that wait.
 static STORES: AtomicUsize = AtomicUsize::new(0);
 
-/// How the dropping thread is.
+/// The health of the drop thread.
 #[derive(Clone, Copy, Debug)]
 pub struct DropsState {
-    /// Values that panicked as they were dropped.
+    /// The number of destructors that have panicked.
     pub panics: u64,
-    /// For how long the thread has been dropping the same few values.
+    /// How long the thread has been dropping its current batch of values.
     pub busy: Duration,
-    /// The system has no thread for it. It is asked again and again.
+    /// Whether the operating system refused to start the thread. Starting it is retried.
     pub refused: bool,
 }
 
-/// Leaves something to be dropped soon, in no order. Takes a microsecond at most, but for the first.
+/// Queues a value for the drop thread, in no particular order. The first call starts the thread.
 pub fn drop_later(load: impl Send + 'static) {
     DROPS.leave(move || quietly(|| drop(load)));
 }
 
-/// As [`drop_later`], for all that a store held; counted by [`stores_leaving`].
+/// Like [`drop_later`], for the contents of a whole store. Counted by [`stores_leaving`].
 pub fn drop_store_later(load: impl Send + 'static) {
     STORES.fetch_add(1, Relaxed);
     DROPS.leave(move || {
@@ -38,7 +38,7 @@ pub fn drop_store_later(load: impl Send + 'static) {
     });
 }
 
-/// Stores that wait to be dropped, or are being dropped.
+/// Returns the number of stores that are queued or being dropped.
 pub fn stores_leaving() -> usize {
     STORES.load(Relaxed)
 }
@@ -48,14 +48,14 @@ pub(super) fn forget_stores() {
     STORES.store(0, Relaxed);
 }
 
-/// Runs code of the application that may panic; that is counted, and goes no further.
+/// Runs application code, catching and counting any panic.
 pub fn quietly(run: impl FnOnce()) {
     if contain(run).is_err() {
         PANICS.fetch_add(1, Relaxed);
     }
 }
 
-/// How things stand.
+/// Returns the health of the drop thread.
 pub fn drops_state() -> DropsState {
     let (busy, refused) = (DROPS.busy(), DROPS.is_refused());
     DropsState { panics: PANICS.load(Relaxed), busy, refused }

@@ -1,20 +1,19 @@
-//! Memory that readers may be looking at is given back when they are gone: epochs, as crossbeam has
-//! them, with the cost moved from those who read to those who collect.
+//! Epoch-based memory reclamation with asymmetric fences.
 //!
-//! A reader announces in a slot of its own which epoch it is in, and looks around afterwards. On
-//! most processors a later read overtakes such a write unless a fence stands between them, and the
-//! fence takes as long as all the rest of a hit. So there is none. A collector, which comes once in
-//! a thousand removals, has the system run a fence on each processor that runs a thread of this
-//! process (Linux's `membarrier`); where there is no such call, readers do fence.
+//! The scheme is crossbeam's, with the cost moved from readers to collectors. A reader announces
+//! its epoch in its own slot and then reads the table. Most processors can reorder that read before
+//! the write unless a fence separates them, and a fence costs as much as the rest of a hit. Readers
+//! therefore omit it. A collector, which runs once per thousand removals, makes the system run a
+//! fence on every processor that is running this process (Linux's `membarrier`). Where that call is
+//! unavailable, readers use a fence.
 //!
-//! Why that is enough. Let C be a collection, and P, for each reader, the point at which C's fence
-//! caught it.
-//! - A reader that announced itself before P is seen by C's look at the slots.
-//! - A reader that announces itself after P finds nothing that was taken out before C began.
+//! Correctness: let C be a collection and, for each reader, let P be the point of C's fence.
+//! - A reader that announced itself before P is seen when C scans the slots.
+//! - A reader that announces itself after P cannot reach anything unlinked before C began.
 //!
-//! So what C found waiting can only be held by readers that C saw, or that were there and left, and
-//! whose epochs are C's or older. The epoch moves on only when every reader that is seen is in the
-//! present one, so it has moved twice only when all of them are gone: then it is given back.
+//! The garbage that C found can therefore be held only by readers that C saw, or that have already
+//! left, and whose epoch is C's or older. The epoch advances only when every visible reader is in
+//! the current epoch. After two advances all such readers have left, and the garbage is freed.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -76,7 +75,7 @@ pub(super) struct Slot {
     collector: &'static Collector,
 }
 
-/// While it is held, nothing is given back that could be found since it was taken.
+/// An epoch guard. Memory that was reachable since it was created is not freed until it is dropped.
 pub struct Guard {
     slot: &'static Slot,
     /// Stays with its thread: its slot counts without agreeing with others.
@@ -202,18 +201,18 @@ impl Slot {
 }
 
 impl Guard {
-    /// A number that no other thread has meanwhile, small while threads are few.
+    /// Returns an index that is unique among running threads, and small if there are few threads.
     #[inline]
     pub const fn thread(&self) -> usize {
         self.slot.number
     }
 
-    /// Calls `run` some time after the last guard that is held now was dropped.
+    /// Runs `run` some time after all currently held guards are dropped.
     pub fn defer(&self, run: impl FnOnce() + Send + 'static) {
         self.slot.collector.defer(Box::new(run));
     }
 
-    /// Sees to what waits, instead of leaving it to others.
+    /// Runs a collection now, instead of leaving deferred work to other threads.
     pub fn collect(&self) {
         self.slot.collector.collect();
     }

@@ -1,11 +1,11 @@
-//! Threads for code of the application that comes up in the middle of ours: what a value does as it is
-//! dropped, how it is read from bytes, and what `tracing`'s subscriber does as it is told of something.
+//! Dedicated threads for application ("foreign") code: value destructors, decoders and `tracing`
+//! subscribers.
 //!
-//! Such code may panic, take its time, take a lock that the caller of a cache holds, or use a cache
-//! itself. So nobody runs it in passing: a thread that comes across it leaves it here, which takes no
-//! lock that such code could hold. Each kind has a thread of its own, so that it can only hold up itself.
+//! Such code may panic, block, take a lock that the cache's caller holds, or call the cache itself.
+//! It is therefore queued instead of run inline, and queueing takes no lock that it could hold.
+//! Each kind of code has its own thread, so it can delay only itself.
 //!
-//! How much waits here is bounded by those who leave it.
+//! Callers are responsible for bounding the queues.
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,12 +25,12 @@ type Piece = Box<dyn FnOnce() + Send>;
 
 /// Drops values.
 pub(super) static DROPS: ForeignThread = ForeignThread::new("weft-drops");
-/// Reads values that come from other peers.
+/// The thread that decodes values received from other peers.
 pub static DECODES: ForeignThread = ForeignThread::new("weft-decodes");
-/// Calls `tracing`.
+/// The thread that emits `tracing` events.
 pub static LOG: ForeignThread = ForeignThread::new("weft-tracing");
 
-/// One thread of the process, which runs what is left for it, piece by piece.
+/// A process-wide thread that runs queued jobs one at a time.
 pub struct ForeignThread {
     name: &'static str,
     /// One for each fork between the first process and this one: what the parent left is the parent's
@@ -63,24 +63,24 @@ impl ForeignThread {
         }
     }
 
-    /// Leaves something to be run soon. Takes a microsecond at most, but for the first.
+    /// Queues a job without waiting for it. The first call also starts the thread.
     pub fn leave(&'static self, piece: impl FnOnce() + Send + 'static) {
         self.pieces().push(Box::new(piece));
         fence(SeqCst); // partner: the one in `work`
         self.wake();
     }
 
-    /// What waits, without the piece that is being run.
+    /// Returns the number of queued jobs, excluding the running one.
     pub fn waiting(&self) -> usize {
         self.pieces().len()
     }
 
-    /// For how long the thread has been running the same piece.
+    /// Returns how long the current job has been running.
     pub fn busy(&self) -> Duration {
         self.lock_busy().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Whether the system has no thread for it.
+    /// Returns `true` if the operating system refused to start the thread.
     pub fn is_refused(&self) -> bool {
         self.refused.load(Relaxed)
     }
@@ -138,8 +138,8 @@ impl ForeignHeld {
     }
 }
 
-/// Asks the system once more for threads that it refused: those who leave something may have stopped
-/// doing so.
+/// Retries starting the threads that the operating system refused. Needed because callers may have
+/// stopped queueing the jobs that would trigger a retry.
 pub fn ask_again_for_threads() {
     [&DROPS, &DECODES, &LOG]
         .into_iter()
@@ -147,14 +147,14 @@ pub fn ask_again_for_threads() {
         .for_each(ForeignThread::wake);
 }
 
-/// Code of the application panicked.
+/// The error returned when application code panicked.
 #[derive(Clone, Copy, Debug)]
 pub struct Panicked;
 
-/// Runs code of the application, whose panic goes no further.
+/// Runs application code and catches any panic.
 ///
 /// # Errors
-/// `Panicked`.
+/// Returns `Panicked` if `run` panicked.
 pub fn contain(run: impl FnOnce()) -> Result<(), Panicked> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
         // What it panicked with is the application's too.

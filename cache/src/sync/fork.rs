@@ -1,12 +1,11 @@
-//! Forks, and whether this is still the process in which something was made.
+//! Fork detection and `pthread_atfork` handlers.
 //!
-//! The child of a fork has a copy of everything, but no other thread than the one that forked. A lock
-//! that another thread held at that moment is held for ever there, and what it was changing stays half
-//! changed. So what was made before the fork waits for no lock in the child, and changes nothing that
-//! one guards.
+//! A forked child has only the thread that forked. A lock that another thread held stays locked,
+//! and the data it protects may be half updated. In the child, objects created before the fork
+//! therefore never wait for a lock and never change lock-protected data.
 //!
-//! What all caches of a process share is needed there nonetheless, to read, and for caches that the
-//! child makes for itself. So who forks holds these few locks meanwhile.
+//! The child still needs the process-wide state, for reads and for its own new caches. The forking
+//! thread therefore holds those few locks during the fork.
 
 use std::cell::Cell;
 
@@ -36,7 +35,7 @@ std::thread_local! {
     static HELD: Cell<Option<Held>> = const { Cell::new(None) };
 }
 
-/// To be called by who is about to fork.
+/// Fork handler to run before forking. Takes the process-wide locks.
 pub extern "C" fn before_fork() {
     // The collector fences while it collects, so it comes first.
     let collector = COLLECTOR.stop();
@@ -46,12 +45,12 @@ pub extern "C" fn before_fork() {
     let _ = HELD.try_with(|held| held.set(Some(Held { collector, threads, _fences })));
 }
 
-/// And afterwards, in the process that forked.
+/// Fork handler to run in the parent after forking.
 pub extern "C" fn after_fork() {
     let _ = HELD.try_with(Cell::take);
 }
 
-/// And in its child, where little is allowed but atomic operations.
+/// Fork handler to run in the child, where little more than atomic operations is safe.
 pub extern "C" fn forked() {
     FORKS.fetch_add(1, Relaxed);
     if let Ok(Some(held)) = HELD.try_with(Cell::take) {
@@ -61,17 +60,17 @@ pub extern "C" fn forked() {
     }
 }
 
-/// The process in which it was made.
+/// Identifies the process that created an object, to detect use in a forked child.
 #[derive(Clone, Copy, Debug)]
 pub struct Home(u32);
 
 impl Home {
-    /// This process.
+    /// Returns the identity of the current process.
     pub fn here() -> Self {
         Self(FORKS.load(Relaxed))
     }
 
-    /// Whether this is still the process in which it was made.
+    /// Returns `true` if the current process is the one that created this value.
     #[inline]
     pub fn is_here(self) -> bool {
         self.0 == FORKS.load(Relaxed)

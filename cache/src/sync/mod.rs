@@ -1,10 +1,9 @@
-//! The primitives that order what threads of this process do to a cache.
+//! Synchronisation primitives and background threads used by the cache.
 //!
-//! The cache takes them from here and nowhere else, so that tests can put the same code on top of
-//! primitives whose interleavings they decide (`tests/interleave`, and `tests/orders` for the epoch). Our own are
-//! the `epoch`, by which removed memory waits for its readers, the threads for `foreign` code, of
-//! which one `drops` values, a `worker` each, the `wakers` that they call, and what is left of all this in
-//! a fork (`fork`).
+//! The cache imports its primitives only from here, so tests can substitute ones whose
+//! interleavings they control (`tests/interleave`, and `tests/orders` for the epoch). The
+//! submodules provide epoch-based reclamation (`epoch`), threads for application code (`foreign`,
+//! `drops`, `worker`), panic-safe wakers (`wakers`) and fork handling (`fork`).
 
 mod drops;
 mod epoch;
@@ -33,8 +32,8 @@ pub use fork::{Home, after_fork, before_fork, forked};
 pub use wakers::{contained, woken};
 pub use worker::Worker;
 
-/// Whether a test decides the interleavings. Its primitives can't be made of zeroed memory, and it
-/// has no time for large tables.
+/// Whether a test scheduler controls the interleavings. Its primitives cannot be created from
+/// zeroed memory, and it needs small tables.
 pub const INTERLEAVED: bool = false;
 
 /// One for all caches of the process.
@@ -57,7 +56,7 @@ impl Drop for Lease {
     }
 }
 
-/// Pins the thread: nothing that it can find from now on is freed before the guard is dropped.
+/// Pins the current thread. Memory that it can reach is not freed until the guard is dropped.
 #[inline]
 pub fn pin() -> Guard {
     match SLOT.get() {
@@ -82,7 +81,7 @@ fn own_slot() -> Option<&'static Slot> {
     SLOT.get()
 }
 
-/// Gives back what no longer waits for readers. Returns whether nothing is left that does.
+/// Frees retired memory that no reader can access. Returns `true` if nothing is left to free.
 pub fn collect_rest() -> bool {
     // What is found waiting is given back two epochs later.
     (0..2).for_each(|_| COLLECTOR.collect());
@@ -150,8 +149,8 @@ fn prepare_fences() -> MutexGuard<'static, Fences> {
     fences
 }
 
-/// Whether the system has begun to refuse its fences since this was last asked. Reads cost some
-/// nanoseconds more from then on.
+/// Returns `true` if the system's process-wide memory barrier has started failing since the last
+/// call. Readers then issue their own fences, which makes reads slightly slower.
 pub fn fences_lost() -> bool {
     FENCES_LOST.swap(false, Relaxed)
 }

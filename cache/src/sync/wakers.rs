@@ -1,11 +1,10 @@
-//! Wakers of the application, where our own threads call them.
+//! Panic-safe wrappers for application wakers that Weft's threads call.
 //!
-//! A waker is code of whatever executes the future, and may panic. The lists that keep wakers call them in
-//! the middle of their work, some under a lock: a panic there would end the thread that calls, and leave
-//! others waiting for ever. So whoever waits for something that a thread of ours does leaves a waker of
-//! ours. It calls the application's, and what that panics with goes no further.
+//! A waker is executor code and may panic. Waker lists call wakers in the middle of their work,
+//! sometimes under a lock, so a panic would end the calling thread and leave other waiters blocked
+//! forever. Futures that wait for a Weft thread therefore register a wrapper that catches panics.
 //!
-//! It runs on the calling thread: one that blocks still holds that up.
+//! The waker still runs on the calling thread, so a waker that blocks stalls that thread.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,12 +33,12 @@ impl Drop for Contained {
     }
 }
 
-/// A waker that does what this one does, and never panics.
+/// Wraps a waker so that its panics are caught.
 pub fn contained(waker: &Waker) -> Waker {
     Waker::from(Arc::new(Contained(Some(waker.clone()))))
 }
 
-/// Waits for what a thread of ours will do, and leaves it none but [`contained`] wakers.
+/// Awaits a future that a Weft thread will wake, giving it only [`contained`] wakers.
 pub async fn woken<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     let poll = |context: &mut Context<'_>| {

@@ -1,8 +1,7 @@
-//! A thread of ours that works when it is woken, and is started anew when it is gone.
+//! A lazily started background thread that is restarted when necessary.
 //!
-//! It is gone when the system refused it, when a panic ended it, and in the child of a fork, which has
-//! only the thread that forked. Waking it starts it. It is woken once more when this is dropped, to
-//! find that there is nothing left to do.
+//! The thread is absent if it could not be spawned, if it panicked, or in a forked child. The next
+//! wake-up starts it again. Dropping the worker wakes the thread once more, so that it can exit.
 
 use std::io;
 use std::mem;
@@ -10,7 +9,7 @@ use std::process;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
-/// A thread that works when it is woken, and is started anew when it is gone.
+/// A background thread that runs when woken, and is restarted if it has exited.
 pub struct Worker(Mutex<Option<Running>>);
 
 pub(super) struct Running {
@@ -20,16 +19,16 @@ pub(super) struct Running {
 }
 
 impl Worker {
-    /// Not started yet.
+    /// Creates a worker without starting its thread.
     #[expect(clippy::new_without_default, reason = "it is for statics")]
     pub const fn new() -> Self {
         Self(Mutex::new(None))
     }
 
-    /// Ends the thread's [`park`](thread::park), or starts it with `work`.
+    /// Wakes the thread from [`park`](thread::park), or starts it with `work` if it is not running.
     ///
     /// # Errors
-    /// The system's, when it has no thread for us.
+    /// Returns the operating system's error if the thread cannot be spawned.
     pub fn wake(&self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let process = process::id();
         let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,19 +1,18 @@
-//! Token buckets: how often something may happen, for one address and for all together.
+//! Token-bucket rate limiters, per address and global.
 //!
-//! Addresses share a fixed number of buckets, chosen by a keyed hash: memory is constant however
-//! many addresses a flood invents, and nothing has to be evicted. Two addresses in one bucket are
-//! held to one rate together.
+//! A keyed hash maps addresses to a fixed number of buckets, so memory stays constant under a flood
+//! of spoofed addresses and nothing needs eviction. Colliding addresses share one limit.
 
 use std::net::{IpAddr, SocketAddr};
 
 use crate::time::Instant;
 
-/// How much at once, and how much a second in the long run.
+/// A rate limit: a burst size and a sustained rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// At once, after a pause.
+    /// The bucket's capacity, in tokens.
     pub burst: u64,
-    /// A second.
+    /// The refill rate, in tokens per second.
     pub per_second: u64,
 }
 
@@ -23,15 +22,15 @@ impl Rate {
     }
 }
 
-/// One bucket: the time at which it would be full again.
+/// A token bucket, stored as the time at which it will be full again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bucket {
     full_at: Instant,
 }
 
 impl Bucket {
-    /// Takes `amount` out, unless too little is left. More than a burst is taken when the bucket
-    /// is full, and paid for afterwards.
+    /// Takes `amount` tokens, or returns `false` if too few are left. A full bucket also grants
+    /// more than the burst size, and goes into debt.
     pub fn take(&mut self, now: Instant, rate: Rate, amount: u64) -> bool {
         let from = self.full_at.max(now).as_nanos();
         let needed = rate.nanos(amount.min(rate.burst));
@@ -46,7 +45,7 @@ impl Bucket {
 /// Buckets that all addresses share.
 const SLOTS: usize = 1_024;
 
-/// One rate for each address, and one for all.
+/// A per-address rate limit combined with a global one.
 #[derive(Clone, Debug)]
 pub struct Buckets {
     each: Rate,
@@ -57,22 +56,22 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    /// Full buckets. `seed` should be unknown to outsiders, who could otherwise choose addresses
-    /// that share a bucket with another's.
+    /// Creates full buckets. Keep `seed` secret, or an attacker could choose addresses that share a
+    /// bucket with a victim's.
     #[must_use]
     pub fn new(each: Rate, all: Rate, seed: u64) -> Self {
         let slots = vec![Bucket::default(); SLOTS].into_boxed_slice();
         Self { each, all, seed, slots, total: Bucket::default() }
     }
 
-    /// Whether `ip`, which may be anybody's, may have one. The address's own bucket is asked first,
-    /// so that one address can't empty the common one.
+    /// Takes a token for an unverified `ip`, and returns whether one was available. The address's
+    /// bucket is checked first, so one address cannot drain the global bucket.
     pub fn take(&mut self, now: Instant, ip: IpAddr) -> bool {
         self.take_from(now, ip, 0)
     }
 
-    /// Whether the process at `addr` may have one: for addresses that are proven, of which several
-    /// processes on one host have one each.
+    /// Like [`take`](Self::take), for a verified address. Processes on one host have separate
+    /// limits.
     pub fn take_for(&mut self, now: Instant, addr: SocketAddr) -> bool {
         self.take_from(now, addr.ip(), addr.port())
     }

@@ -1,15 +1,13 @@
-//! Who may speak: opens packets with the key of their sender, and knows which senders are live.
+//! Packet admission: authentication, sender verification and replay protection.
 //!
-//! In: sealed packets, keys, cookies that came back. Out: opened bodies and the standing of who
-//! sent them. A packet that opens proves a key, not that it is fresh: a recording opens too. So a
-//! sender that is not known here is asked to return a cookie first (W-43); until then nothing
-//! that it says counts. From then on its counters are watched (W-42), and so is from where it
-//! speaks: an address proves itself by a cookie of its own before it gets answers larger than
-//! what it sent.
+//! A packet that decrypts proves possession of a key, but may be a replay. An unknown sender must
+//! therefore echo a cookie (W-43) before its packets have any effect. After that, its packet
+//! counters are checked against a replay window (W-42). Each source address must also echo a cookie
+//! before it receives responses larger than its requests, which prevents amplification.
 //!
-//! Cookies are computed, not stored, so a flood of strangers takes no memory. Everything else has
-//! a limit: senders, packets' ciphers kept for strangers, derivations of keys a second. Without
-//! keys all of this is off: packets have the plain check, which anybody can make.
+//! Cookies are stateless, so a flood of unverified senders uses no memory. The numbers of senders,
+//! cached ciphers and key derivations per second are bounded. Without keys, these protections are
+//! off and packets have only a checksum, which anyone can forge.
 
 mod bucket;
 mod pace;
@@ -53,14 +51,14 @@ const SWEEP_EVERY: Duration = Duration::from_secs(10);
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// A sender that was silent for so long is forgotten, and asked anew if it comes back.
 const FORGET_AFTER: Duration = Duration::from_secs(60 * 60);
-/// What is known of who sent a packet.
+/// The verification status of a packet's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// A live sender at an address that it has proven.
+    /// A verified sender at a verified address.
     Proven,
-    /// A live sender; the address is not proven.
+    /// A verified sender at an unverified address.
     Elsewhere,
-    /// Someone who has the key now, or had it when this was recorded.
+    /// An unverified sender. The packet is authentic, but may be a replay.
     Stranger,
 }
 
@@ -115,7 +113,7 @@ struct Keyed {
     sweep_at: Instant,
 }
 
-/// Closes packets, and decides which ones count.
+/// Encrypts outgoing packets, and authenticates and admits incoming ones.
 pub struct Gate(Option<Box<Keyed>>);
 
 impl fmt::Debug for Gate {
@@ -126,7 +124,7 @@ impl fmt::Debug for Gate {
 }
 
 impl Gate {
-    /// The gate of the process `own`. With an empty ring packets travel in the clear.
+    /// Creates the gate for the sender `own`. With an empty keyring, packets are unencrypted.
     #[must_use]
     pub fn new(own: SenderId, cluster: &ClusterName, suite: Suite, ring: Keyring) -> Self {
         let Some(first) = ring.sealing() else { return Self(None) };
@@ -161,14 +159,14 @@ impl Gate {
         })))
     }
 
-    /// Bytes that closing adds behind the body.
+    /// Returns the length of the tag or checksum that follows the body, in bytes.
     #[must_use]
     pub const fn overhead(&self) -> usize {
         if self.0.is_some() { TAG_BYTES } else { PLAIN_TAG_BYTES }
     }
 
-    /// What the header says about how the body is closed: suite and key id, both 0 without keys. The key
-    /// is `wanted`, or the ring's first one if that is not accepted.
+    /// Returns the suite and key ID for a packet header, both 0 without keys. Selects `wanted` if
+    /// it is in the keyring, and otherwise the primary key.
     #[must_use]
     pub fn method(&self, wanted: Option<KeyId>) -> (u8, u32) {
         let Some(keyed) = &self.0 else { return (0, 0) };
@@ -177,7 +175,8 @@ impl Gate {
         (keyed.suite as u8, id.map_or(0, KeyId::number))
     }
 
-    /// Closes a packet in place: `packet[..body_at]` is the encoded header, the rest the body.
+    /// Encrypts or checksums a packet in place. `packet[..body_at]` is the encoded header, and the
+    /// rest is the body.
     pub fn seal(&self, header: &Header, packet: &mut Vec<u8>, body_at: usize) {
         let Some(keyed) = &self.0 else { return seal::seal_plain(packet, body_at) };
         let cipher = keyed.sealing.iter().find(|cipher| cipher.id().number() == header.key_id);
@@ -188,11 +187,11 @@ impl Gate {
         );
     }
 
-    /// Opens `sealed` into `body`; `clear` is the header's bytes.
+    /// Verifies and decrypts `sealed` into `body`. `clear` is the encoded header.
     ///
     /// # Errors
-    /// [`DropReason::UnknownKey`], [`DropReason::Truncated`], [`DropReason::Replayed`],
-    /// [`DropReason::Throttled`] or [`DropReason::BadTag`]; `body` then holds nothing of use.
+    /// Returns [`DropReason::UnknownKey`], [`DropReason::Truncated`], [`DropReason::Replayed`],
+    /// [`DropReason::Throttled`] or [`DropReason::BadTag`]. `body` must then be ignored.
     pub fn open(
         &mut self,
         now: Instant,
@@ -209,7 +208,7 @@ impl Gate {
         }
     }
 
-    /// The cookie to send to `from`, in the name of `sender`; `None` if it was sent just now.
+    /// Returns the cookie for `sender` at `from`, or `None` if one was sent too recently.
     pub fn challenge(
         &mut self,
         now: Instant,
@@ -219,8 +218,8 @@ impl Gate {
         self.0.as_mut()?.challenge(now, from, sender)
     }
 
-    /// Takes a cookie that came back in the packet with this header. When it is good, the sender
-    /// is known from now on, and its address proven. Returns whether it is.
+    /// Checks an echoed cookie. If it is valid, marks the packet's sender and address as verified
+    /// and returns `true`.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -231,22 +230,22 @@ impl Gate {
         self.0.as_mut().is_some_and(|keyed| keyed.admit(now, from, header, cookie))
     }
 
-    /// The keys; none in a mesh without.
+    /// Returns the keyring, or `None` if the mesh is unencrypted.
     #[must_use]
     pub fn ring(&self) -> Option<&Keyring> {
         self.0.as_ref().map(|keyed| &keyed.ring)
     }
 
-    /// The cipher that closes packets.
+    /// Returns the cipher suite for outgoing packets, or `None` if the mesh is unencrypted.
     #[must_use]
     pub fn suite(&self) -> Option<Suite> {
         self.0.as_ref().map(|keyed| keyed.suite)
     }
 
-    /// Accepts one more key.
+    /// Adds a key to the keyring.
     ///
     /// # Errors
-    /// [`KeyError`], when nothing has changed.
+    /// Returns [`KeyError`] if the key cannot be added. The keyring is unchanged.
     pub fn add_key(&mut self, key: Key) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
         let root = key.root(keyed.cluster.as_str());
@@ -257,19 +256,19 @@ impl Gate {
         Ok(())
     }
 
-    /// Closes packets with this key from now on. Whether everybody has it is the caller's to know.
+    /// Makes a key the primary key. The caller must ensure that all peers have it.
     ///
     /// # Errors
-    /// [`KeyError`], when nothing has changed.
+    /// Returns [`KeyError`] if the key is not in the keyring. The keyring is unchanged.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
         keyed.ring.use_key(id)
     }
 
-    /// No longer accepts this key.
+    /// Removes a key from the keyring.
     ///
     /// # Errors
-    /// [`KeyError`], when nothing has changed.
+    /// Returns [`KeyError`] if the key is absent or primary. The keyring is unchanged.
     pub fn drop_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
         keyed.ring.drop_key(id)?;
@@ -282,20 +281,20 @@ impl Gate {
         Ok(())
     }
 
-    /// How many senders are known.
+    /// Returns the number of verified senders.
     #[must_use]
     pub fn senders(&self) -> usize {
         self.0.as_ref().map_or(0, |keyed| keyed.senders.len())
     }
 
-    /// Bytes of lists and bitmaps by which their packets are told from recordings. A silent one has none.
+    /// Returns the memory used by replay windows, in bytes. Idle senders use none.
     #[must_use]
     pub fn window_bytes(&self) -> usize {
         let keyed = self.0.iter();
         keyed.flat_map(|keyed| keyed.senders.values()).map(|sender| sender.window.bytes()).sum()
     }
 
-    /// Panics when a limit is broken. For tests and simulators.
+    /// Panics if a limit is exceeded. For tests and simulators.
     pub fn check_invariants(&self) {
         let Some(keyed) = &self.0 else { return };
         assert!(keyed.senders.len() <= SENDERS_MAX && keyed.strangers.len() <= STRANGERS_MAX);

@@ -1,7 +1,7 @@
-//! How often strangers are asked for a cookie: each sender at each address by itself.
+//! Rate limiting of cookie challenges, per sender and address.
 //!
-//! By sender alone, one recorded packet that is repeated from elsewhere would use up the questions
-//! that the sender itself has to get. Memory is constant however many addresses a flood invents.
+//! With a limit per sender alone, a packet replayed from another address could use up the real
+//! sender's challenges. Memory stays constant under a flood of spoofed addresses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Quarantine of members that have the key and are broken, or broken into.
+//! Quarantine of authenticated members that are faulty or compromised.
 //!
-//! In: which peer sent something that no working peer sends. Out: who is quarantined. A slip now
-//! and then is forgiven; many at once are not. What quarantine means is the node's to say.
+//! Occasional protocol violations are tolerated, and a burst of them quarantines the sender. The
+//! node defines the effects of quarantine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,14 +24,14 @@ struct Record {
     until: Instant,
 }
 
-/// Violations by peer, and who is in quarantine for them.
+/// Tracks protocol violations and quarantine for each peer.
 #[derive(Clone, Debug, Default)]
 pub struct Quarantine {
     peers: BTreeMap<PeerId, Record>,
 }
 
 impl Quarantine {
-    /// Notes a violation by this peer; `true` when that puts it into quarantine anew.
+    /// Records a violation. Returns `true` if it starts a new quarantine.
     pub fn record_violation(&mut self, now: Instant, peer: PeerId) -> bool {
         if !self.peers.contains_key(&peer) && self.peers.len() >= PEERS_MAX {
             let best = self.peers.iter().min_by_key(|(_, record)| record.last);
@@ -48,13 +48,13 @@ impl Quarantine {
         !was_in && now < record.until
     }
 
-    /// Whether this peer is in quarantine.
+    /// Returns `true` if the peer is quarantined.
     #[must_use]
     pub fn is_quarantined(&self, now: Instant, peer: PeerId) -> bool {
         self.peers.get(&peer).is_some_and(|record| now < record.until)
     }
 
-    /// All that are.
+    /// Returns all quarantined peers.
     pub fn quarantined(&self, now: Instant) -> impl Iterator<Item = PeerId> {
         self.peers.iter().filter(move |(_, record)| now < record.until).map(|(peer, _)| *peer)
     }

@@ -1,24 +1,23 @@
-//! Which of a sender's counters were seen: a few of them by name, or a sliding bitmap, after
-//! RFC 6479.
+//! Anti-replay window for one sender's packet counters, based on RFC 6479.
 //!
-//! In a large mesh most senders are heard of a few times a minute, and a bitmap for each would be
-//! the greatest part of a peer's memory. So the first few counters are listed; a sender that says more
-//! gets its bitmap. Both tell the same.
+//! In a large mesh most senders are heard only a few times a minute, and a bitmap for each would
+//! dominate a peer's memory. A window therefore starts as a short list and becomes a bitmap when
+//! needed. Both forms behave identically.
 //!
-//! The bitmap's words lie in a ring; moving the window on clears whole words and shifts nothing. One
-//! word is always partly beyond the newest counter, so one word less than the ring holds is promised.
+//! The bitmap is a ring of words, so advancing it clears words without shifting. One word always
+//! extends beyond the newest counter, so the guaranteed window is one word shorter than the ring.
 
 /// Words of the ring: 1 KiB for a sender that is heard often.
 const WORDS: usize = 128;
-/// Counters below the newest that are still told apart; older ones count as seen. At 100,000
-/// packets a second this is 80 ms of reordering.
+/// Number of counters tracked below the newest. Older counters are treated as replays. At 100,000
+/// packets per second, this tolerates 80 ms of reordering.
 pub const REPLAY_WINDOW: u64 = (WORDS as u64 - 1) * 64;
 /// Counters that are listed: with the floor they fill a line of the processor's cache.
 const LISTED: usize = 14;
 /// An empty place in the list.
 const NONE: u32 = u32::MAX;
 
-/// The counters of one sender.
+/// The packet counters seen from one sender.
 #[derive(Clone, Debug, Default)]
 pub struct ReplayWindow {
     /// One above the greatest counter seen.
@@ -66,13 +65,13 @@ const fn word_of(counter: u64) -> usize {
 }
 
 impl ReplayWindow {
-    /// A window for which everything up to `counter` was seen.
+    /// Creates a window in which every counter up to `counter` has been seen.
     #[must_use]
     pub const fn after(counter: u64) -> Self {
         Self { top: counter.saturating_add(1), seen: Seen::All }
     }
 
-    /// Whether `counter` was not seen yet. The greatest number there is never counts as new.
+    /// Returns `true` if `counter` has not been seen. `u64::MAX` is never new.
     #[must_use]
     pub fn is_new(&self, counter: u64) -> bool {
         if counter >= self.top {
@@ -88,7 +87,7 @@ impl ReplayWindow {
         }
     }
 
-    /// Notes that `counter`, which [`is_new`](Self::is_new), was seen.
+    /// Marks `counter` as seen. It must have passed [`is_new`](Self::is_new).
     pub fn mark(&mut self, counter: u64) {
         let top = self.top.max(counter + 1);
         if matches!(self.seen, Seen::All) {
@@ -130,7 +129,7 @@ impl ReplayWindow {
         bits[word_of(counter)] |= 1 << (counter % 64);
     }
 
-    /// Bytes of its list or bitmap.
+    /// Returns the size of the list or bitmap, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         match &self.seen {
@@ -140,7 +139,7 @@ impl ReplayWindow {
         }
     }
 
-    /// Gives the memory back; whatever is missing below the newest counter counts as seen.
+    /// Frees the list or bitmap. All counters below the newest then count as seen.
     pub fn shrink(&mut self) {
         self.seen = Seen::All;
     }

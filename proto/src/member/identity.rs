@@ -1,40 +1,40 @@
-//! Who a member is, and which of two records about one name is right.
+//! Member identities, and conflict resolution between two identities with the same name.
 //!
-//! [`Identity`] is what the rest of Weft sees. [`FocaIdentity`] wraps it for foca: cheap to clone (it
-//! clones members freely), with the name's hash at hand, and with the mark a member sets when it
-//! leaves on purpose. foca keeps one record per name; a total order on records decides which one,
-//! so all peers that saw the same records keep the same one, whatever the order they came in.
+//! [`Identity`] is the public type. [`FocaIdentity`] wraps it for foca: it is cheap to clone,
+//! caches the name's hash, and carries the flag for a graceful leave. foca keeps one identity per
+//! name and chooses it by a total order, so peers converge regardless of message order.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::id::{Boot, Label, Origin, PeerId, PeerName};
 
-/// A member of the mesh, in one of its process lifetimes.
+/// The identity of one generation of a mesh member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The stable name; one live member per name.
+    /// The stable name. At most one live member has each name.
     pub name: PeerName,
-    /// Where it can be reached; may change when it restarts.
+    /// The advertised address, which may change on restart.
     pub addr: SocketAddr,
-    /// The process lifetime, which names its stream.
+    /// The generation, which also identifies the member's stream.
     pub boot: Boot,
-    /// How often this lifetime had to come back after being declared down. The stream is the same.
+    /// The rejoin count: how often this generation rejoined after being declared down. Rejoining
+    /// does not start a new stream.
     pub bump: u32,
-    /// The region it was configured with.
+    /// The configured region.
     pub region: Label,
-    /// The zone it was configured with.
+    /// The configured zone.
     pub zone: Label,
 }
 
 impl Identity {
-    /// The number that stands for the name.
+    /// Returns the peer ID, which is the hash of the name.
     #[must_use]
     pub fn peer(&self) -> PeerId {
         self.name.id()
     }
 
-    /// The stream this lifetime of the member writes.
+    /// Returns the origin of this generation's stream.
     #[must_use]
     pub fn origin(&self) -> Origin {
         Origin { peer: self.peer(), boot: self.boot }
@@ -51,21 +51,21 @@ impl Identity {
     }
 }
 
-/// What a record says of a member.
+/// The state of a member, according to the failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberState {
-    /// It answers.
+    /// The member responds to probes.
     Alive,
-    /// It failed a probe and has not refuted that yet. It still counts as live.
+    /// The member failed a probe and has not refuted the suspicion. It still counts as live.
     Suspect,
-    /// It was declared down: crashed, stopped, or cut off from us.
+    /// The member was declared down: it has crashed, stopped, or is partitioned from this peer.
     Down,
-    /// It said goodbye.
+    /// The member left gracefully.
     Left,
 }
 
 impl MemberState {
-    /// Whether packets should still go to such a member.
+    /// Returns `true` if the member is alive or suspect, so packets are still sent to it.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
@@ -109,8 +109,7 @@ impl FocaIdentity {
     }
 }
 
-/// An [`Identity`] as a machine keeps it: clones share it, so that a simulation of many peers that
-/// all know each other holds each of them once.
+/// A reference-counted [`Identity`], so that a simulation of many peers stores each identity once.
 #[derive(Clone, Debug)]
 pub struct Acquaintance(pub(super) FocaIdentity);
 

@@ -1,9 +1,7 @@
-//! Local health, as Lifeguard has it: a peer with reason to doubt itself accuses others more slowly.
+//! Lifeguard's local health multiplier: an unhealthy peer is slower to suspect others.
 //!
-//! A peer that hears nobody, is late with its own timers, or is suspected by others probes more slowly and
-//! gives suspects more time, until probes of its own succeed again.
-//!
-//! In: what happened to this peer's packets, probes and timers. Out: its patience.
+//! A peer that receives no packets, runs its timers late, or is itself suspected probes less often
+//! and extends its suspicion timeouts, until its own probes succeed again.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The membership machine: inputs in, foca driven, outputs collected.
+//! The membership state machine, which drives foca and collects its outputs.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -25,51 +25,51 @@ use crate::id::{Boot, PeerId};
 use crate::limits::{QUEUE_KEPT, SWIM_BYTES_MAX};
 use crate::time::Instant;
 
-/// Members on record, dead ones included. foca searches its list linearly; at this size an update
-/// still takes well under a tenth of a millisecond. When full, the longest gone is forgotten; when
-/// all are live, new ones are refused.
+/// Maximum number of known members, including dead ones. Limited because foca searches its list
+/// linearly. At the limit, the member that has been gone longest is forgotten. If all are live, new
+/// members are rejected.
 pub const MEMBERS_MAX: usize = 8_192;
 /// How often members that have been gone for long are looked for.
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 /// A joiner asks one member after the other for its members, until so many brought nothing new.
 const CATCH_UP_PATIENCE: u32 = 10;
 const CATCH_UP_PERIOD: Duration = Duration::from_millis(25);
-/// Why an input had no effect.
+/// The reason a membership message was ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum MemberError {
-    /// Longer than any message of this mesh.
-    #[error("{len} bytes, at most {max} are allowed")]
+    /// The message exceeds the size limit.
+    #[error("membership message of {len} bytes is too long: the limit is {max} bytes")]
     TooLong {
         /// Bytes received.
         len: usize,
         /// Bytes allowed.
         max: usize,
     },
-    /// Not a membership message.
-    #[error("not a membership message: {0}")]
+    /// The message cannot be decoded.
+    #[error("malformed membership message")]
     Malformed(#[from] DecodeError),
-    /// Sent by a peer with our own name; looked into.
-    #[error("the sender has our name")]
+    /// The sender has this peer's name. The state machine checks for a name conflict.
+    #[error("the sender has the same name as this peer")]
     Namesake,
-    /// The sender is unknown and there is no room for another member.
-    #[error("no room for another member")]
+    /// The sender is unknown and the member limit has been reached.
+    #[error("cannot add the sender: the limit of {MEMBERS_MAX} members is reached")]
     Full,
-    /// A message that makes no sense for its receiver, or that foca could not take.
-    #[error("message out of place")]
+    /// The message does not apply to this peer, or foca rejected it.
+    #[error("membership message does not apply to this peer's current state")]
     OutOfPlace,
 }
 
 pub(super) type Swim = Foca<FocaIdentity, Codec, Xoshiro256PlusPlus, NoCustomBroadcast>;
 
-/// The membership machine.
+/// The SWIM membership state machine.
 ///
-/// After any `handle_*` call or other input, call [`poll_event`](Self::poll_event) and
-/// [`poll_transmit`](Self::poll_transmit) until they return nothing, then wait for input or for
-/// [`poll_timeout`](Self::poll_timeout). Call [`handle_timeout`](Self::handle_timeout) before
-/// handing in packets when both are due: what was waited for may have been waiting in the socket,
-/// but timers must not be starved by packets.
+/// After any input, call [`poll_event`](Self::poll_event) and
+/// [`poll_transmit`](Self::poll_transmit) until they return `None`, then wait for input or for the
+/// deadline from [`poll_timeout`](Self::poll_timeout). If a timeout and packets are both due, call
+/// [`handle_timeout`](Self::handle_timeout) first. An awaited reply may be among the packets, but
+/// packets must not starve the timers.
 ///
-/// Time may stand still for the process: all that fell due is then done in order, late.
+/// If the process is paused, overdue timers run late but in order.
 pub struct Membership {
     pub(super) id: FocaIdentity,
     pub(super) config: MemberConfig,
@@ -102,9 +102,9 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// A machine for `identity`, knowing nobody yet.
+    /// Creates a state machine for `identity` that knows no other members.
     ///
-    /// `seed` must be unpredictable in production: hellos are proven by numbers drawn from it.
+    /// `seed` must be unpredictable in production, because hello nonces are derived from it.
     #[must_use]
     pub fn new(identity: Identity, config: MemberConfig, seed: u64, now: Instant) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
@@ -140,16 +140,16 @@ impl Membership {
         }
     }
 
-    /// Ourselves, with the current boot and bump.
+    /// Returns this peer's identity, with its current generation and rejoin count.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         self.id.identity()
     }
 
-    /// Takes a SWIM message from a peer.
+    /// Processes a SWIM message from a peer.
     ///
     /// # Errors
-    /// [`MemberError`] says why it had no effect.
+    /// Returns [`MemberError`] if the message was ignored.
     pub fn handle_packet(&mut self, now: Instant, bytes: &[u8]) -> Result<(), MemberError> {
         if self.left {
             return Ok(());
@@ -229,7 +229,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Does all that is due. Late calls are fine.
+    /// Runs all due timers. Calling it late is safe.
     pub fn handle_timeout(&mut self, now: Instant) {
         let late = self.timers.next().map_or(Duration::ZERO, |at| now.saturating_since(at));
         self.health.late(late);
@@ -313,18 +313,18 @@ impl Membership {
         }
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout) next; nothing after the last goodbye.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout), or `None` after leaving.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         [self.timers.next(), self.contacts.next()].into_iter().flatten().min()
     }
 
-    /// The next message to send.
+    /// Returns the next message to send.
     pub fn poll_transmit(&mut self) -> Option<MemberTransmit> {
         self.transmits.pop()
     }
 
-    /// The next event.
+    /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<MemberEvent> {
         let event = self.events.pop_front();
         if event.is_none() {
@@ -333,7 +333,7 @@ impl Membership {
         event
     }
 
-    /// Everybody on record by name, ourselves included. Sorts: for people, not for each packet.
+    /// Returns all known members, including this peer, sorted by name. Too slow for the hot path.
     pub fn members(&self) -> impl Iterator<Item = (&Identity, MemberState)> {
         let own = if self.left { MemberState::Left } else { MemberState::Alive };
         let mut members = vec![(self.id.identity(), own)];
@@ -350,56 +350,58 @@ impl Membership {
         members.into_iter()
     }
 
-    /// The other members that are alive or suspect, in the order of their hashes.
+    /// Returns the other members that are alive or suspect, ordered by peer ID.
     pub fn live(&self) -> impl Iterator<Item = &Identity> {
         self.view.live().map(FocaIdentity::identity)
     }
 
-    /// How many others are alive or suspect.
+    /// Returns the number of other members that are alive or suspect.
     #[must_use]
     pub fn live_len(&self) -> usize {
         self.view.live_len()
     }
 
-    /// What is on record for another member, live or gone.
+    /// Returns the identity of another known member, whether live or not.
     #[must_use]
     pub fn member(&self, peer: PeerId) -> Option<&Identity> {
         self.view.get(peer).map(|known| known.id.identity())
     }
 
-    /// What is on record for another member, and whether it lives; suspects count as alive.
+    /// Returns the identity and state of another member. Suspects are reported as alive.
     #[must_use]
     pub fn record(&self, peer: PeerId) -> Option<(&Identity, MemberState)> {
         self.view.get(peer).map(|known| (known.id.identity(), known.state))
     }
 
-    /// Whether another member is alive or suspect.
+    /// Returns `true` if another member is alive or suspect.
     #[must_use]
     pub fn alive(&self, peer: PeerId) -> bool {
         self.view.get(peer).is_some_and(|known| known.state.is_live())
     }
 
-    /// Messages that were thrown away because nobody polled for them.
+    /// Returns the number of messages discarded because the driver did not poll for them.
     #[must_use]
     pub const fn transmits_dropped(&self) -> u64 {
         self.transmits.dropped()
     }
 
-    /// Replaces the seeds, at most [`SEEDS_MAX`](super::SEEDS_MAX) of them. They are asked at once,
-    /// then ever more rarely but for ever, unless a live member has the address.
+    /// Replaces the seeds, keeping at most [`SEEDS_MAX`](super::SEEDS_MAX).
+    ///
+    /// Each seed is contacted at once and then indefinitely with backoff, unless a live member has
+    /// its address.
     pub fn set_seeds(&mut self, now: Instant, seeds: Vec<SocketAddr>) {
         if !self.left {
             self.contacts.set_seeds(now, seeds, self.id.identity().addr);
         }
     }
 
-    /// Whether others are looked for at this address.
+    /// Returns `true` if `addr` is a seed.
     #[must_use]
     pub fn is_seed(&self, addr: SocketAddr) -> bool {
         self.contacts.is_seed(addr)
     }
 
-    /// Takes note of members known from elsewhere, without telling others about them.
+    /// Adds members known from another source, without gossiping them.
     pub fn learn(
         &mut self,
         now: Instant,
@@ -419,13 +421,13 @@ impl Membership {
         }
     }
 
-    /// How often members of a mesh of this size greet by multicast.
+    /// Returns the interval between multicast hellos for the current mesh size.
     #[must_use]
     pub fn multicast_period(&self) -> Duration {
         super::contact::multicast_period(self.live_len() + 1)
     }
 
-    /// Turns asking by multicast on or off.
+    /// Enables or disables multicast discovery.
     pub fn set_multicast(&mut self, now: Instant, on: bool) {
         if !self.left {
             self.contacts.set_multicast(now, on);
@@ -440,7 +442,7 @@ impl Membership {
         });
     }
 
-    /// Asks whoever is at this address who it is.
+    /// Sends a hello request to discover the peer at `addr`.
     pub fn send_hello(&mut self, now: Instant, addr: SocketAddr) {
         self.ask(now, Target::Addr(addr));
     }
@@ -554,7 +556,7 @@ impl Membership {
         let _ = self.foca.handle_timer(Timer::RemoveDown(id), &mut self.outbox);
     }
 
-    /// Checks what must hold between inputs; panics if it doesn't.
+    /// Checks the invariants that hold between inputs, and panics if one is violated.
     pub fn check_invariants(&self) {
         self.contacts.check_invariants();
         self.health.check_invariants();

@@ -1,15 +1,15 @@
-//! Who is in the mesh and who is alive: SWIM by foca, behind our identity, codec and timers.
+//! SWIM membership and failure detection, built on foca with Weft's identities, codec and timers.
 //!
-//! [`Membership`] takes SWIM messages, hellos and time, and gives messages to send, events, and
-//! one deadline. It also finds the mesh and finds it again: seeds and the members that went down
-//! are asked for ever, so a split of any length heals without a restart.
+//! [`Membership`] consumes SWIM messages, hellos and time, and produces messages, events and one
+//! deadline. It also handles discovery: seeds and down members are retried indefinitely, so a
+//! partition of any duration heals without a restart.
 //!
-//! A member is its *name*; a process lifetime is a *boot*; a life that was declared down comes
-//! back with a higher *bump* and the same stream. foca's record of a name is never allowed to be
-//! about ourselves: what others say of our name is looked at here first, see `namesake`.
+//! A member is identified by its *name*, and each process lifetime by its generation (`boot`). A
+//! generation that was declared down rejoins with a higher rejoin count (`bump`) and keeps its
+//! stream. Gossip about this peer's own name never reaches foca: `namesake` handles it first.
 //!
-//! What it does not do: decide whether data arrived (that is `repair`), carry data (foca's
-//! broadcasts are slow and unrepaired), authenticate (packets are opened before they come here).
+//! This module does not detect record loss (see `repair`), authenticate packets (see `admit`), or
+//! carry data, because foca's broadcasts are slow and unreliable.
 
 mod address;
 mod codec;

@@ -1,10 +1,10 @@
-//! Hellos, and what they bring to light: other processes and older lives with our name.
+//! Hello handling, and detection of name conflicts and outdated generations.
 //!
-//! foca would declare a namesake down, which would do the same to us, without end. So records
-//! with our name never reach it. A record that is not from this life is one of three things: an
-//! older life of ours with a lower boot (nothing to do: ours wins), one with a higher boot (the
-//! clock went back: take a higher one), or another live process. Only a process answers a hello,
-//! so that is how it is told apart. Which of two processes keeps the name is not decided here.
+//! Two processes with one name would declare each other down forever, so other identities with this
+//! peer's name never reach foca. Such an identity is an earlier process with a lower generation
+//! (ignored), an earlier process with a higher generation (the clock went back, so this peer takes
+//! a higher one), or another live process. Only a live process answers a hello, which distinguishes
+//! the cases. The caller decides which of two live processes keeps the name.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,7 +33,7 @@ const ANSWER_SPREAD: Duration = Duration::from_millis(20);
 const ANSWERS_HELD_MAX: usize = 64;
 
 impl Membership {
-    /// Takes a hello that came from `from`, by multicast or to us alone.
+    /// Processes a hello received from `from` by multicast or unicast.
     pub fn handle_hello(&mut self, now: Instant, hello: Hello, from: SocketAddr, multicast: bool) {
         if self.has_left() {
             return;
@@ -179,8 +179,8 @@ impl Membership {
         self.events.push_back(MemberEvent::NameConflict { other: other.clone() });
     }
 
-    /// A stream of our name has a later boot than ours, though no member may remember the process.
-    /// Where another live process has our name, it is that one's.
+    /// Reports a stream with this peer's name and a higher generation, even if no member remembers
+    /// that process. If another live process has this name, the stream is attributed to it.
     pub fn outlived(&mut self, boot: Boot) {
         if self.conflicts.is_empty() {
             self.report_behind(boot);

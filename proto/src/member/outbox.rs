@@ -1,4 +1,4 @@
-//! What one call into foca produced: packets, timers and notices, collected for the machine.
+//! Buffer for the packets, timers and notifications that one call into foca produces.
 
 use std::collections::VecDeque;
 use std::time::Duration;

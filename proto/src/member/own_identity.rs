@@ -1,5 +1,4 @@
-//! Our own identity in the mesh: coming back after having been declared down, taking another boot,
-//! and leaving.
+//! Changes to this peer's identity: rejoining, taking a new generation or name, and leaving.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -31,7 +30,7 @@ const REJOIN_QUIET: Duration = Duration::from_secs(60);
 const DEFUNCT_ASKS: usize = 3;
 
 impl Membership {
-    /// Continues as a newer life of ours; does nothing unless `boot` is above the present one.
+    /// Switches to a new generation. Does nothing unless `boot` exceeds the current one.
     pub fn set_boot(&mut self, now: Instant, boot: Boot) {
         if self.left || boot <= self.identity().boot {
             return;
@@ -41,8 +40,8 @@ impl Membership {
         self.change_identity(now, identity);
     }
 
-    /// Continues under another name and boot, since a live process has this name: as another member, to the
-    /// others.
+    /// Switches to a new name and generation to resolve a name conflict. Other peers see a new
+    /// member.
     pub fn set_name(&mut self, now: Instant, name: PeerName, boot: Boot) {
         if self.left || name == self.identity().name {
             return;
@@ -55,8 +54,10 @@ impl Membership {
         self.change_identity(now, identity);
     }
 
-    /// Leaves for good: others learn it at once. Keep polling for half a second, goodbyes are
-    /// repeated; after that the machine is silent.
+    /// Leaves the mesh permanently and notifies other members at once.
+    ///
+    /// Keep polling for half a second, while the notification is repeated. The state machine sends
+    /// nothing after that.
     pub fn leave(&mut self, now: Instant) {
         if self.left {
             return;

@@ -1,16 +1,15 @@
-//! Suspicion of members, as Lifeguard has it: fewer false verdicts under load and loss. It works
-//! around foca and not in it, with timers and messages that foca hands us anyway.
+//! Lifeguard's suspicion refinements, which reduce false positives under load and packet loss.
 //!
-//! * *Confirmation.* A suspicion that no other member shares lasts half as long again as foca has it; each
-//!   other member that passes it on shortens it, down to three quarters of foca's time. An accuser with a
-//!   bad link of its own is mostly alone.
-//! * *The suspect is told* at once, by the accuser itself, so that it can refute before the news has
-//!   gone round; and again and again until the verdict. What it was told while nothing reached it is
-//!   lost, and by the time that something does, the news has stopped travelling.
+//! They are implemented outside foca, by adjusting its timers and observing its messages.
 //!
-//! How long a suspicion lasts depends on our own state too: see `local_health`.
+//! * *Dynamic timeout.* An unconfirmed suspicion lasts 1.5 times foca's timeout. Each member that
+//!   confirms it shortens it, down to 0.75 times. A peer whose own link is bad rarely gets
+//!   confirmations.
+//! * *Direct notification.* The suspecting peer notifies the suspect at once, so it can refute
+//!   before the gossip spreads. The notification repeats until the suspicion is resolved, because
+//!   the gossip may have ended by the time the suspect is reachable again.
 //!
-//! In: foca's timers, packets as they are read. Out: when a timer is to fire.
+//! The timeout also depends on this peer's own health. See `local_health`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! The one table of things to do later: foca's timers and our own.
+//! The timer queue for foca's timers and Weft's membership timers.
 //!
-//! Ordered by deadline, then by foca's own order for timers that are due together, then by when
-//! they were set; foca accuses the innocent if they come out of order, and stops probing for good
-//! if one gets lost. Size is bounded by what foca keeps armed: one per periodic task, one per
-//! suspect, one per delayed answer; those of an abandoned cycle are dropped when a new one starts.
+//! Timers are ordered by deadline, then by foca's ordering, then by creation. foca suspects healthy
+//! members if timers fire out of order, and stops probing if one is lost. The queue holds one timer
+//! per periodic task, suspect and delayed reply. Timers of an abandoned cycle are dropped when a
+//! new cycle starts.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;

@@ -1,4 +1,4 @@
-//! What the machine wants sent: the queue between foca and the driver.
+//! The queue of outgoing membership messages between foca and the driver.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::id::PeerId;
 /// counted, which the protocol treats as loss.
 pub(super) const TRANSMITS_MAX: usize = 4_096;
 
-/// Where a message goes.
+/// The destination of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// One address.
@@ -26,18 +26,18 @@ pub enum Target {
 pub enum MemberBody {
     /// A SWIM message, for [`handle_packet`](super::Membership::handle_packet) at the other end.
     Swim(Vec<u8>),
-    /// For [`handle_hello`](super::Membership::handle_hello) at the other end.
+    /// A hello, for [`handle_hello`](super::Membership::handle_hello) at the other end.
     Hello(Hello),
 }
 
 /// One message to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberTransmit {
-    /// Where to.
+    /// The destination.
     pub to: Target,
-    /// Whom it is meant for, when that is known.
+    /// The intended recipient, if known.
     pub peer: Option<PeerId>,
-    /// What.
+    /// The message.
     pub body: MemberBody,
 }
 

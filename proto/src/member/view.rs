@@ -1,8 +1,8 @@
-//! The members as the rest of Weft sees them, kept in step with foca by its notices.
+//! The member list that the rest of Weft sees, updated from foca's notifications.
 //!
-//! Turns foca's notices into [`MemberEvent`]s: a restart under one name is one `Renamed`, not a
-//! death; a member that came back with a higher bump was not restarted; one that leaves on purpose
-//! has `Left` even before foca counts it as gone.
+//! Translates notifications into [`MemberEvent`]s. A restart under the same name is one `Renamed`
+//! event rather than a failure, a higher rejoin count is not a restart, and a graceful leave is
+//! reported as `Left` before foca considers the member down.
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
@@ -13,44 +13,45 @@ use super::outbox::Notice;
 use crate::id::{Boot, PeerId};
 use crate::time::Instant;
 
-/// A change in the mesh, or in our own standing in it.
+/// A change in the mesh's membership, or in this peer's own status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// A member is live: new to us, or back.
+    /// A member joined or became reachable again.
     Up(Identity),
-    /// A live member was declared down. Its stream is not over: it may be alive across a split.
+    /// A live member was declared down. Its stream stays open, because it may only be partitioned.
     Down(Identity),
-    /// A live member left on purpose. Its stream ends where it said.
+    /// A live member left gracefully. Its stream ends at the head that it announced.
     Left(Identity),
-    /// A newer life took the name: the older one is over, whether we saw it go or not. Or the same
-    /// life, by its boot, is reached elsewhere from now on. Whether the name counts as live does not
-    /// change by this; if it was down, `Up` follows.
+    /// A newer generation took over the name, or the same generation changed its address.
+    ///
+    /// A replaced generation has ended, whether or not its failure was detected. This event does
+    /// not change liveness: if the member was down, `Up` follows.
     Renamed {
-        /// The record that is over.
+        /// The previous identity.
         old: Identity,
-        /// The one that has the name now.
+        /// The current identity.
         new: Identity,
     },
-    /// We had been declared down and are back under this bump, with the same stream.
+    /// This peer was declared down and has rejoined, with the same stream.
     Rejoined {
-        /// Our bump from now on.
+        /// The new rejoin count.
         bump: u32,
     },
-    /// Others reach us at this address from now on, with the same stream.
+    /// This peer advertises a new address, with the same stream.
     Moved {
-        /// The address that they are told.
+        /// The new advertised address.
         addr: SocketAddr,
     },
-    /// Another live process has our name. Both report; the older one should take another by
-    /// [`set_name`](super::Membership::set_name).
+    /// Another live process has this peer's name. Both report the conflict, and the older one
+    /// should call [`set_name`](super::Membership::set_name).
     NameConflict {
-        /// The other one.
+        /// The other process.
         other: Identity,
     },
-    /// The mesh remembers a life of ours with a higher boot, so ours loses against it
-    /// everywhere: take a boot above `seen` with [`set_boot`](super::Membership::set_boot).
+    /// The mesh remembers a higher generation of this peer, which supersedes the current one. Call
+    /// [`set_boot`](super::Membership::set_boot) with a generation above `seen`.
     BootBehind {
-        /// The boot the mesh remembers.
+        /// The generation that the mesh remembers.
         seen: Boot,
     },
 }

@@ -1,9 +1,7 @@
-//! Addresses: those of this peer, which the membership chooses from, and routes to members whose
-//! own can't be used.
+//! Candidate advertised addresses, and fallback routes to members with unusable addresses.
 //!
-//! A peer that is bound to all addresses tells others one of them, and that may be of an IP version
-//! that this peer's socket can't send to. It can speak to this peer all the same, so it is answered at
-//! the address that it speaks from.
+//! A peer bound to all interfaces advertises one address, whose IP version this peer's socket may
+//! not support. If its packets still arrive, this peer replies to their source address.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -52,9 +50,10 @@ impl Routes {
 }
 
 impl Node {
-    /// The addresses of the host at which this peer listens, the likeliest first. When the one that
-    /// others were told is not among them any more, or leads nobody here, they are told another. Only
-    /// for a peer that was not given an address to tell.
+    /// Sets the host addresses that this peer listens on, in order of preference.
+    ///
+    /// If the advertised address disappears or proves unreachable, the node advertises another. Use
+    /// this only if no advertised address was configured.
     pub fn set_addresses(&mut self, now: Now, addresses: Vec<SocketAddr>) {
         #[cfg(feature = "planted")]
         if self.config.planted.addresses_kept {
@@ -64,19 +63,19 @@ impl Node {
         self.drain_members(now);
     }
 
-    /// Who answered last to a question who is there, within a minute, and how it sees this peer.
+    /// Returns the latest hello reply of the last minute, which shows how its sender sees this peer.
     #[must_use]
     pub fn answered(&self, now: Now) -> Option<&Answered> {
         self.membership.answered(now.at)
     }
 
-    /// Members that ask for the way in, and are not reached at the address that they tell.
+    /// Returns the members that are trying to join but are unreachable at their advertised address.
     pub fn unreached(&self, now: Now) -> impl Iterator<Item = &Unreached> {
         self.membership.unreached(now.at)
     }
 
-    /// From where a packet of this peer's own came back to its port within a minute: an address that it
-    /// was told to ask leads to itself.
+    /// Returns the source of a packet that this peer received from itself in the last minute, which
+    /// means that a seed address points to this peer.
     #[must_use]
     pub fn echoed(&self, now: Now) -> Option<SocketAddr> {
         self.routes.echoed.filter(|(at, _)| now.at < *at + ECHO_TOLD_FOR).map(|(_, from)| from)

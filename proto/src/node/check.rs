@@ -1,4 +1,4 @@
-//! What must hold between the machines of a node at any moment.
+//! Invariant checks across a node's state machines.
 
 use super::Node;
 use crate::id::Seq;
@@ -9,9 +9,9 @@ const MEMBERS_CHECKED: usize = 16;
 const CHECKED_EVERY: u64 = 16;
 
 impl Node {
-    /// Panics when a promise within or between the machines is broken. For tests and simulators.
+    /// Checks all invariants, and panics if one is violated. For tests and simulators.
     ///
-    /// Walks the log and every member: see [`Node::check_cheap_invariants`] for each step.
+    /// This walks the log and every member. Use [`Node::check_cheap_invariants`] after each step.
     pub fn check_invariants(&self) {
         self.membership.check_invariants();
         self.spread.check_invariants();
@@ -22,8 +22,8 @@ impl Node {
         self.check_cheap_invariants();
     }
 
-    /// The part of [`Node::check_invariants`] that costs less than an input does, however many
-    /// members there are; of a small mesh, now and then, everything but the log.
+    /// Runs the checks of [`Node::check_invariants`] that cost less than handling one input at any
+    /// mesh size. In a small mesh, it occasionally checks everything except the log.
     pub fn check_cheap_invariants(&self) {
         let is_due = self.sending.packets.is_multiple_of(CHECKED_EVERY);
         if is_due && self.spread.members().len() <= MEMBERS_CHECKED {

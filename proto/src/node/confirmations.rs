@@ -1,5 +1,5 @@
-//! Confirmations: what this peer tells origins of their streams, and, for callers who wait until others
-//! have applied what they published, what it was told of its own.
+//! Acknowledgements: sending them to origins, and reporting those received for this peer's stream
+//! to callers that wait for delivery.
 
 use std::net::SocketAddr;
 
@@ -11,26 +11,29 @@ use crate::time::Now;
 use crate::wire::section::Ack;
 
 impl Node {
-    /// Up to which number of the own stream each live member has confirmed that it applied it. What a
-    /// joiner only took over from others does not count.
+    /// Returns the sequence number up to which each live member has acknowledged this peer's
+    /// stream. Positions that a joining member merely adopted do not count.
     pub fn confirmations(&self) -> impl Iterator<Item = (PeerId, Seq)> + '_ {
         self.spread.window.confirmations()
     }
 
-    /// How many records this process has numbered, in all of its streams.
+    /// Returns the number of records that this process has issued, across all its streams.
     #[must_use]
     pub const fn records_issued(&self) -> u64 {
         self.stats.records_issued
     }
 
-    /// The members that have confirmed more since this was last called: each with what it had confirmed then,
-    /// and what it has now.
+    /// Returns the members whose acknowledgements advanced since the last call, each with its
+    /// previous and current position.
     pub fn take_risen(&mut self) -> Vec<(PeerId, Seq, Seq)> {
         self.spread.window.take_risen()
     }
 
-    /// Somebody waits for confirmations: members that are behind are asked some milliseconds after the last
-    /// record, and then again and again. To be called in each turn. With `at_once` they are asked now.
+    /// Requests acknowledgements from members that are behind. Call this in every loop iteration
+    /// while a caller is waiting.
+    ///
+    /// Requests start a few milliseconds after the last record, or immediately if `at_once` is set,
+    /// and are repeated.
     pub fn ask_for_confirmations(&mut self, now: Now, at_once: bool) {
         if at_once {
             self.spread.beacon_now(now.at);
@@ -39,7 +42,7 @@ impl Node {
         }
     }
 
-    /// What is known of a peer, if it is or was a member.
+    /// Returns the identity of a current or former member.
     #[must_use]
     pub fn member(&self, peer: PeerId) -> Option<&Identity> {
         self.membership.member(peer)

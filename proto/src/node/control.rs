@@ -1,4 +1,4 @@
-//! Control sections on their way out: small, urgent, gathered by destination into packets.
+//! The queue of small, urgent control sections, coalesced into packets by destination.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

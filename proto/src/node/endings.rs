@@ -1,4 +1,4 @@
-//! Streams whose origins are gone: reports of their ends, and forgetting them.
+//! Reporting and garbage collection of streams whose origins are gone.
 
 use super::Node;
 use super::receive::PacketSource;

@@ -1,8 +1,8 @@
-//! Boots and names that this process had before, and the streams that it issued under them.
+//! Streams that this process issued under previous generations or names.
 //!
-//! It goes on under another when the mesh remembers a later life of its name, or when another process
-//! has that name. What it issued before is supplied from its log, like the stream of any life that is
-//! over; when it leaves, that has to be confirmed too.
+//! A process changes identity when the mesh remembers a higher generation, or on a name conflict.
+//! Its earlier records are served from its log like those of any ended stream, and must also be
+//! acknowledged when it leaves.
 
 use std::net::SocketAddr;
 use std::time::Duration;

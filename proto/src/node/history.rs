@@ -1,5 +1,4 @@
-//! What readers of the log ask, who go on where they were: how far each stream is applied, and the
-//! batches that are still there.
+//! Read access to stream positions and logged batches, for readers that resume from a cursor.
 
 use super::Node;
 use crate::id::{Origin, Seq};
@@ -7,42 +6,44 @@ use crate::time::Instant;
 use crate::wire::batch::Batch;
 
 impl Node {
-    /// Every stream: the number after which this peer took it up, and that up to which all of it is applied
-    /// or given up. A joiner takes streams up at their heads.
+    /// Returns each stream with two positions: where this peer adopted it, and up to where every
+    /// record is applied or flushed. A joining peer adopts streams at their heads.
     pub fn held_streams(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
         self.streams.begun()
     }
 
-    /// The last of these numbers for one stream.
+    /// Returns the position up to which every record of a stream is applied or flushed.
     #[must_use]
     pub fn held_of(&self, origin: Origin) -> Seq {
         self.streams.marks(origin).0
     }
 
-    /// Whether a record was issued before this peer had joined, or met its stream, as far as it knows.
+    /// Returns `true` if the record is known to predate this peer's joining or its first contact
+    /// with the stream.
     #[must_use]
     pub fn is_past(&self, origin: Origin, seq: Seq) -> bool {
         self.streams.is_past(origin, seq)
     }
 
-    /// Whether a stream has not ended, as far as this peer knows, or not everybody has all of it.
+    /// Returns `true` if the stream is not known to have ended, or some member lacks part of it.
     #[must_use]
     pub fn tracks(&self, origin: Origin) -> bool {
         self.streams.marks(origin).1 > Seq(0)
     }
 
-    /// The batches that overlap a range and are in the log, ascending. Evicted ones leave holes.
+    /// Returns the logged batches that overlap a range, in order. Evicted batches leave gaps.
     pub fn logged(&self, origin: Origin, lo: Seq, hi: Seq) -> impl Iterator<Item = &Batch> {
         self.streams.logged(origin, lo, hi)
     }
 
-    /// When this peer issued one of its records, if that is in the log.
+    /// Returns when this peer issued one of its records, if the record is still in the log.
     #[must_use]
     pub fn issued_at(&self, seq: Seq) -> Option<Instant> {
         self.streams.logged_at(self.origin(), seq)
     }
 
-    /// Streams that were forgotten within the last day: their last numbers, and when that was.
+    /// Returns the streams forgotten in the last day, with their final sequence numbers and the
+    /// times at which they were forgotten.
     pub fn forgotten_streams(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
         self.streams.all_forgotten()
     }

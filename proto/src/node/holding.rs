@@ -1,4 +1,4 @@
-//! What holders of values say to one another: passed on as it is, between live members.
+//! Transport for opaque replica-to-replica messages between live members.
 
 use super::Node;
 use super::receive::PacketSource;
@@ -10,15 +10,16 @@ use crate::wire::packet::{HEADER_BYTES, PRELUDE_BYTES};
 use crate::wire::section::{SECTION_HEADER_BYTES, Section};
 
 impl Node {
-    /// Says something to the holders of values at a peer, in at most
-    /// [`holding_bytes_max`](Self::holding_bytes_max). Returns false when the peer is not a live member, or too
-    /// much waits to be sent. It may get lost.
+    /// Sends a best-effort message of at most [`holding_bytes_max`](Self::holding_bytes_max) bytes
+    /// to a peer's replicas.
+    ///
+    /// Returns `false` if the peer is not a live member or the send queue is full.
     pub fn send_holding(&mut self, to: PeerId, bytes: &[u8]) -> bool {
         let addr = self.spread.addr_of(to).filter(|_| bytes.len() <= self.holding_bytes_max(to));
         addr.is_some_and(|addr| self.control.holding(addr, bytes))
     }
 
-    /// Bytes that the path to a peer carries of what is said so.
+    /// Returns the largest replica message that the path to a peer can carry, in bytes.
     #[must_use]
     pub fn holding_bytes_max(&self, to: PeerId) -> usize {
         let around = HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + self.gate.overhead();

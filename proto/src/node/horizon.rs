@@ -1,5 +1,5 @@
-//! What the node does for the horizon: routes questions and answers, tells it of members and of
-//! what was applied, and keeps the order on which proofs rest.
+//! Connects the node to the freshness watermark: routes requests and responses, reports membership
+//! and applied records, and preserves the ordering that freshness proofs depend on.
 
 use super::Node;
 use super::receive::PacketSource;
@@ -13,42 +13,50 @@ use crate::wire::note::Priority;
 use crate::wire::section::{Farewell, FreshnessQuery, FreshnessReply, Head, Listing, Section};
 
 impl Node {
-    /// Tells how many records wait in the driver's queue, by [priority](Priority); those of one priority
-    /// will come by [`Node::publish`] in their order. To be called in each turn after the last datagram was handed in and before
-    /// `poll_transmit`; `queued` and `now` are read after that datagram too, or what this peer
-    /// vouches for may be newer than the truth. Questions how fresh this peer is are answered once
-    /// so many records were published: a driver that never calls this proves nothing to others.
+    /// Reports how many records of each [priority](Priority) are waiting in the driver's queue.
+    /// Records of one priority must reach [`Node::publish`] in queue order.
+    ///
+    /// Call this in every loop iteration, after the last datagram and before `poll_transmit`. Read
+    /// `queued` and `now` after that datagram too, or the node may overstate its freshness.
+    /// Freshness requests are answered once the reported records have been published, so a driver
+    /// that never calls this proves nothing to other peers.
     pub fn handle_queued(&mut self, now: Now, queued: [usize; Priority::COUNT]) {
         #[cfg(feature = "planted")]
         let queued = if self.config.planted.queue_ignored { [0, queued[1]] } else { queued };
         self.horizon.replies.queued(now.at, queued);
     }
 
-    /// Everything that members issued before this moment has been given out as
-    /// [`Output::Apply`](crate::event::Output::Apply) or [`Output::Flush`](crate::event::Output::Flush); `None` while nothing is proven. A driver that has
-    /// carried out all outputs may rely on it. It never moves back.
+    /// Returns the freshness watermark, or `None` before the first proof. It never moves backwards.
+    ///
+    /// Every record that members issued before this instant has been emitted as
+    /// [`Output::Apply`](crate::event::Output::Apply) or covered by an
+    /// [`Output::Flush`](crate::event::Output::Flush). The driver may rely on it after processing
+    /// all outputs.
     #[must_use]
     pub const fn horizon(&self) -> Option<Instant> {
         self.horizon.view().proven
     }
 
-    /// How the horizon stands, for people.
+    /// Returns the state of the watermark, for diagnostics.
     #[must_use]
     pub const fn horizon_view(&self) -> HorizonView {
         self.horizon.view()
     }
 
-    /// Whether the horizon leaves this stream out, as its origin could not be reached and has not been
-    /// caught up with: then what it says does not hold for that one. A stream nobody here has heard of
-    /// counts as left out while any is.
+    /// Returns `true` if the watermark does not cover this stream, because its origin was
+    /// unreachable and this peer has not caught up with it.
+    ///
+    /// An unknown stream counts as excluded while any stream is excluded.
     #[must_use]
     pub fn leaves_out(&self, origin: Origin) -> bool {
         self.horizon.leaves_out(origin, &self.streams)
     }
 
-    /// Everything up to here is applied of a stream, or was before it was forgotten. A joiner has
-    /// applied nothing of others before the flush that ends joining: it takes up streams at their
-    /// heads, and what its caches hold until then may be older.
+    /// Returns the position up to which a stream is applied, or was applied before it was
+    /// forgotten.
+    ///
+    /// Other peers' streams count as unapplied until the flush that completes joining, because the
+    /// caches may predate the adopted heads.
     #[must_use]
     pub fn applied_of(&self, origin: Origin) -> Seq {
         if !self.streams.joined() && origin != self.streams.own() {
@@ -58,27 +66,30 @@ impl Node {
         applied.max(self.streams.forgotten(origin).unwrap_or_default())
     }
 
-    /// The streams for which [`applied_of`](Self::applied_of) may say more than at the last call.
+    /// Returns the streams whose [`applied_of`](Self::applied_of) may have advanced since the last
+    /// call.
     pub fn take_advanced(&mut self) -> Advanced {
         self.streams.take_advanced()
     }
 
-    /// The greatest number of each stream whose record is applied here, whatever is missing below it: who has all up to these has
-    /// whatever this peer's caches reflect.
+    /// Returns the highest applied sequence number of each stream, ignoring gaps. A peer that has
+    /// applied everything up to these positions has seen all that this peer's caches reflect.
     pub fn greatest_applied(&self) -> impl Iterator<Item = (Origin, Seq)> {
         self.streams.greatest_applied().filter(|(_, seq)| seq.0 > 0)
     }
 
-    /// Of these, streams whose heads rose since `since`, and when that was.
+    /// Like [`greatest_applied`](Self::greatest_applied), but only for streams whose heads advanced
+    /// after `since`, with the time of the advance.
     pub fn moved_lately(&self, since: Instant) -> impl Iterator<Item = (Instant, (Origin, Seq))> {
         let marks = self.greatest_applied();
         let marks = marks.map(|(origin, seq)| (self.streams.moved_at(origin), (origin, seq)));
         marks.filter(move |&(at, _)| at >= since)
     }
 
-    /// An operator says that a peer is gone for good: what is known of its streams is all there
-    /// will be, and they no longer hold the horizon back. Others hear of it. Returns how many
-    /// streams that was: none for a live member, or one whose streams are over or not known.
+    /// Marks a peer as permanently gone, at an operator's request, and notifies other members.
+    ///
+    /// Its streams end at their known heads and stop holding back the watermark. Returns the number
+    /// of streams ended, which is 0 if the peer is live or its streams are unknown or have ended.
     pub fn forget_peer(&mut self, now: Now, peer: &PeerName) -> usize {
         let forgotten = self.horizon.forget(peer.id(), &self.streams);
         self.drive_horizon(now);

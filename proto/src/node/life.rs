@@ -1,13 +1,13 @@
-//! The life of a node: it joins, introduces its stream, runs, and leaves.
+//! The node's lifecycle: joining, announcing its stream, running and leaving.
 //!
-//! A joiner takes over a member's heads, and its first record waits until the members it found know
-//! its stream. What a member knows of a stream decides how fresh it may claim to be. A record that is
-//! issued before anyone knows that its stream exists would be missed by nobody until a head of it
-//! arrives. So publishers are held back, for [`INTRODUCTION_PATIENCE`] at most, from the moment a
-//! member is found until every live one has confirmed. In a mesh of more than
-//! [`DIRECT_RECEIVERS_MAX`] so many of them are asked, drawn at random: when a thousand peers start
-//! together, a million introductions would be too much at once. The others find the stream as they
-//! find any news.
+//! A joining peer adopts a member's heads. Its first record waits until the members it has found
+//! know its stream, because until then they could not detect the record's loss and would overstate
+//! their freshness. Publishing is blocked from the first contact until every live member has
+//! acknowledged, for at most [`INTRODUCTION_PATIENCE`].
+//!
+//! In a larger mesh, only [`DIRECT_RECEIVERS_MAX`] random members are asked, so that a thousand
+//! peers starting together do not send a million announcements. The others discover the stream in
+//! the usual ways.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -153,8 +153,10 @@ impl Node {
         }
     }
 
-    /// Leaves: what was published is sent, a peer is waited for to confirm it (1.65 seconds
-    /// at most), then the others are told. [`Output::Left`] ends it.
+    /// Starts a graceful leave, which ends with [`Output::Left`].
+    ///
+    /// The node sends its published records, waits up to 1.65 seconds for one peer to acknowledge
+    /// them, and then notifies the other members.
     pub fn leave(&mut self, now: Now) {
         if !matches!(self.life, Life::Leaving { .. } | Life::Left) {
             self.close_batch(now);

@@ -1,4 +1,4 @@
-//! Members: those that come are served, those that go no more, and changes of the own identity are followed.
+//! Handling of membership events: adds and removes receivers, and tracks this peer's identity.
 
 use super::Node;
 use crate::event::Output;

@@ -1,18 +1,25 @@
-//! The node: routes inputs to the machines and collects what they want done.
+//! The complete protocol state machine of one peer.
 //!
-//! Four kinds of methods. *Inputs*: [`Node::handle_datagram`], [`Node::handle_timeout`],
-//! [`Node::handle_queued`], and the verbs [`Node::publish`], [`Node::set_seeds`], [`Node::leave`], [`Node::send_directory`].
-//! *Outputs*: [`Node::poll_output`], [`Node::poll_transmit`], [`Node::poll_timeout`]. *Getters*.
-//! *Checks*: [`Node::check_invariants`].
+//! [`Node`] routes inputs to the independent membership, stream, dissemination and repair state
+//! machines, and collects their outputs. It has no clock: each input carries [`Now`].
 //!
-//! A driver hands in what has arrived, then says by `handle_queued` how many records wait in its
-//! queue, then publishes them as far as there is room: answers that vouch for this peer's freshness
-//! wait for what was queued before the question. After any input it polls, in this order: `poll_output` until it is empty, `poll_transmit`
-//! until it is empty (this closes the batch that was being gathered, so records published before
-//! leave at once), `poll_output` once more for what that gave, then `poll_timeout` and sleeps. Spurious timeouts are harmless.
+//! # Driving a node
 //!
-//! The node owns no clock: each input carries [`Now`]. It decides nothing itself; membership,
-//! streams, spreading and repair are machines of their own that don't know each other.
+//! In each iteration, the driver:
+//!
+//! 1. Passes received packets to [`Node::handle_datagram`], and calls [`Node::handle_timeout`] if
+//!    the deadline has passed. Spurious timeouts are harmless.
+//! 2. Reports its queue length with [`Node::handle_queued`]. Freshness responses wait for the
+//!    records that were queued before the request.
+//! 3. Calls [`Node::publish`] for queued records while [`Node::has_room`] returns `true`.
+//! 4. Drains [`Node::poll_output`].
+//! 5. Drains [`Node::poll_transmit`]. This closes the current batch, so published records are sent
+//!    at once.
+//! 6. Drains [`Node::poll_output`] again.
+//! 7. Sleeps until the next input or the deadline from [`Node::poll_timeout`].
+//!
+//! Steps 4 to 7 must also follow other inputs, such as [`Node::set_seeds`], [`Node::leave`] and
+//! [`Node::send_directory`]. Tests can call [`Node::check_invariants`] at any time.
 
 mod addresses;
 mod check;
@@ -72,7 +79,7 @@ use self::trust::Trust;
 pub use self::strangers::KeyRefusal;
 pub use crate::spread::Destination;
 
-/// One peer, without its sockets, threads and caches.
+/// The protocol state of one peer, without sockets, threads or caches.
 pub struct Node {
     config: NodeConfig,
     life: Life,
@@ -110,8 +117,7 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// A node that has issued nothing and knows nobody. Sizes outside their range are brought to
-    /// its nearer end.
+    /// Creates a node with no records and no known members. Out-of-range sizes are clamped.
     #[must_use]
     pub fn new(mut config: NodeConfig, now: Now) -> Self {
         config.log_bytes = config.log_bytes.max(LOG_BYTES_MIN);
@@ -177,37 +183,39 @@ impl Node {
 
     // Inputs.
 
-    /// Whether [`Node::publish`] may be called: false while the window to the slowest receiver is
-    /// full, and while members that a joiner has just found don't know its stream yet. Room comes
-    /// with confirmations, so ask again after each input.
+    /// Returns `true` if [`Node::publish`] may be called.
+    ///
+    /// Returns `false` while the send window is full, or while a joining node is announcing its
+    /// stream. Acknowledgements free capacity, so check again after each input.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.has_room_for(Priority::Normal)
     }
 
-    /// As [`Node::has_room`], for records of this priority. Those of a high one may go beyond the window by an
-    /// eighth of it.
+    /// Like [`Node::has_room`], for the given priority. High-priority records may exceed the send
+    /// window by one eighth.
     #[must_use]
     pub fn has_room_for(&self, priority: Priority) -> bool {
         !self.life.holds_publishers() && self.spread.window.has_room_for(priority)
     }
 
-    /// Issues a record. It is numbered when its batch closes, at the latest when the driver next
-    /// polls for packets.
+    /// Publishes a record. It gets its sequence number when its batch closes, at the latest when
+    /// the driver next polls for packets.
     pub fn publish(&mut self, now: Now, record: &Record<'_>) {
         self.publish_group(now, slice::from_ref(record));
     }
 
-    /// As [`publish`](Self::publish), with records that every peer applies as one: at most
-    /// [`GROUP_KEYS_MAX`](crate::limits::GROUP_KEYS_MAX), which say the same but for their keys. They
-    /// count as one record that was queued.
+    /// Like [`publish`](Self::publish), for records that every peer applies atomically.
+    ///
+    /// A group has at most [`GROUP_KEYS_MAX`](crate::limits::GROUP_KEYS_MAX) records, which differ
+    /// only in their keys. It counts as one queued record.
     pub fn publish_group(&mut self, now: Now, records: &[Record<'_>]) {
         let Some(first) = records.first() else { return };
         self.horizon.replies.took_one(first.priority());
         self.gather(now, records);
     }
 
-    /// As [`publish`](Self::publish), with a record that was not queued by itself.
+    /// Like [`publish`](Self::publish), for a record that was not counted in the driver's queue.
     pub fn publish_more(&mut self, now: Now, record: &Record<'_>) {
         self.gather(now, slice::from_ref(record));
     }
@@ -249,7 +257,7 @@ impl Node {
         self.repair.digests.ask_soon(now.at);
     }
 
-    /// Replaces the addresses that are tried, for ever, to find or find again the mesh.
+    /// Replaces the seed addresses, which are retried indefinitely to join or rejoin the mesh.
     pub fn set_seeds(&mut self, now: Now, seeds: Vec<SocketAddr>) {
         if !seeds.is_empty() {
             self.horizon.expect_others();
@@ -258,7 +266,7 @@ impl Node {
         self.drain_members(now);
     }
 
-    /// Tells of members known from elsewhere, such as a file written by an earlier life.
+    /// Adds members known from another source, such as a file saved by a previous process.
     pub fn learn_members(
         &mut self,
         now: Now,
@@ -268,19 +276,20 @@ impl Node {
         self.drain_members(now);
     }
 
-    /// Sends part of a directory message, at most
-    /// [`DIRECTORY_BYTES_MAX`](crate::limits::DIRECTORY_BYTES_MAX) long. Returns false when it was
-    /// refused for its size or because too much waits.
+    /// Sends a directory message fragment of at most
+    /// [`DIRECTORY_BYTES_MAX`](crate::limits::DIRECTORY_BYTES_MAX) bytes.
+    ///
+    /// Returns `false` if it is too large or the send queue is full.
     pub fn send_directory(&mut self, to: SocketAddr, bytes: &[u8]) -> bool {
         self.control.directory(to, bytes)
     }
 
-    /// A record that was queued will not be published.
+    /// Reports that a queued record will not be published.
     pub const fn skip(&mut self, priority: Priority) {
         self.horizon.replies.took_one(priority);
     }
 
-    /// Lets time pass: runs whatever is due.
+    /// Runs all due timers.
     pub fn handle_timeout(&mut self, now: Now) {
         self.membership.handle_timeout(now.at);
         self.drive(now);
@@ -288,12 +297,12 @@ impl Node {
 
     // Outputs.
 
-    /// The next thing for the driver to do.
+    /// Returns the next output for the driver to process.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop()
     }
 
-    /// When [`Node::handle_timeout`] should be called next, if no other input comes before.
+    /// Returns when to call [`Node::handle_timeout`], unless another input arrives first.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let is_alone = self.spread.members().is_empty();
@@ -316,84 +325,85 @@ impl Node {
 
     // Getters.
 
-    /// This peer's origin. Its boot can rise once, on joining.
+    /// Returns this peer's origin. Its generation can increase once, on joining.
     #[must_use]
     pub const fn origin(&self) -> Origin {
         self.streams.own()
     }
 
-    /// How it was set up.
+    /// Returns the configuration.
     #[must_use]
     pub const fn config(&self) -> &NodeConfig {
         &self.config
     }
 
-    /// Every member known, this peer included.
+    /// Returns all known members, including this peer.
     pub fn members(&self) -> impl Iterator<Item = (&Identity, MemberState)> {
         self.membership.members()
     }
 
-    /// The name of a peer, if it is or was a member.
+    /// Returns the name of a current or former member.
     #[must_use]
     pub fn name_of(&self, peer: PeerId) -> Option<&PeerName> {
         self.membership.member(peer).map(|identity| &identity.name)
     }
 
-    /// How many live members there are, besides this peer.
+    /// Returns the number of live members, excluding this peer.
     #[must_use]
     pub fn live_members(&self) -> usize {
         self.spread.members().len()
     }
 
-    /// How many of them are reached by multicast.
+    /// Returns the number of live members that are reachable by multicast.
     #[must_use]
     pub fn multicast_receivers(&self, now: Now) -> usize {
         self.spread.multicast_receivers(now.at)
     }
 
-    /// Every stream known.
+    /// Returns all known streams.
     pub fn streams(&self) -> impl Iterator<Item = StreamView> {
         self.streams.views(self.driven_at)
     }
 
-    /// Whether the heads of a mesh have been taken over.
+    /// Returns `true` once this peer has adopted the heads of a mesh.
     #[must_use]
     pub const fn joined(&self) -> bool {
         self.streams.joined()
     }
 
-    /// Whether there may be others that it has not met: it has seeds, or a multicast group.
+    /// Returns `true` if seeds or multicast are configured, so undiscovered peers may exist.
     #[must_use]
     pub const fn expects_others(&self) -> bool {
         self.horizon.expects_others()
     }
 
-    /// Bytes outstanding to the slowest receiver, the window, and receivers left to pull.
+    /// Returns the bytes unacknowledged by the slowest receiver, the send window in bytes, and the
+    /// number of lagging receivers.
     #[must_use]
     pub fn flow(&self) -> (u64, u64, usize) {
         let window = &self.spread.window;
         (window.outstanding(), window.size(), window.lagging())
     }
 
-    /// Bytes in the log, and the most it may hold.
+    /// Returns the log's current and maximum size, in bytes.
     #[must_use]
     pub const fn log_bytes(&self) -> (usize, usize) {
         self.streams.log_bytes()
     }
 
-    /// Bytes of summaries of what the log dropped.
+    /// Returns the size of the summaries of evicted records, in bytes.
     #[must_use]
     pub const fn summary_bytes(&self) -> usize {
         self.streams.summary_bytes()
     }
 
-    /// The smoothed round trip to a peer; zero before the first measurement.
+    /// Returns the smoothed round-trip time to a peer, or zero before the first sample.
     #[must_use]
     pub fn round_trip(&self, peer: PeerId) -> Duration {
         self.repair.round_trip(peer)
     }
 
-    /// Counts since the start.
+    /// Returns the cumulative counters.
     #[must_use]
     pub fn stats(&self) -> NodeStats {
         let mut unsaid = [0; Queue::LABELS.len()];
@@ -404,7 +414,7 @@ impl Node {
         NodeStats { pulls_sent, repair_times, unsaid, ..self.stats.clone() }
     }
 
-    /// Streams that have holes or unreached heads.
+    /// Returns the number of streams with missing records.
     #[must_use]
     pub fn open_repairs(&self) -> usize {
         self.repair.open()

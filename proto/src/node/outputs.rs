@@ -1,4 +1,4 @@
-//! What the driver is to carry out, flushes above all: counted here, and given up here when they end.
+//! The output queue. Also counts flushes, and marks lost records as handled when their flush ends.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Paths: probes that tell what one carries, and what is said of those that carry too little.
+//! Path MTU probes, and reporting of paths that cannot carry full-size packets.
 
 use std::net::SocketAddr;
 
@@ -11,20 +11,21 @@ use crate::time::Now;
 use crate::wire::section::{PROBE_BLOCKED, Section};
 
 impl Node {
-    /// The system refused to send a packet of `bytes` to `to`, for its size. Smaller ones follow from
-    /// the next [`Node::poll_transmit`] on; what was lost is repaired.
+    /// Reports that the operating system rejected a packet of `bytes` to `to` as too large.
+    ///
+    /// The next [`Node::poll_transmit`] uses smaller packets, and the lost records are repaired.
     pub fn handle_refused(&mut self, now: Now, to: SocketAddr, bytes: usize) {
         self.spread.refused(to, bytes, now.at);
         self.undriven = true;
     }
 
-    /// Bytes of a packet that every path is known to carry.
+    /// Returns the packet size that every path is known to carry, in bytes.
     #[must_use]
     pub fn packet_bytes(&self) -> usize {
         self.spread.packet_bytes_least()
     }
 
-    /// Paths to and from live members that carry less than ordinary packets.
+    /// Returns the paths to and from live members that cannot carry normal-size packets.
     pub fn path_faults(&self) -> impl Iterator<Item = (PeerId, PathFault)> {
         self.spread.path_faults()
     }

@@ -1,7 +1,7 @@
-//! Serving pulls: whoever lacks records, of any stream, gets them from the log here.
+//! Serves retransmission requests (pulls) for any stream from the local log.
 //!
-//! In: pulls. Out: answers that wait to be sent, in order: for each pull the logged batches, then what ends
-//! it, and says which of the ranges can't be supplied. A batch that many ask for at once goes to the group.
+//! A response consists of the logged batches in order, and then a final section that lists the
+//! ranges this peer cannot supply. A batch that many peers request at once is multicast.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
-//! Puts batches together from their pieces.
+//! Reassembly of fragmented batches.
 //!
-//! Pieces that arrived stay while a batch is repaired, so that each attempt adds to the last, whatever
-//! size it was cut to.
+//! Fragments are kept during repair, so retransmissions accumulate even if their fragment sizes
+//! differ.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,7 @@
-//! Packets on their way in: check, open, route each section to its machine.
+//! The receive path: validates and decrypts packets, and dispatches their sections.
 //!
-//! Bytes from outside have no effect before the seal is opened, and whatever is wrong with them is
-//! counted by reason and forgotten.
+//! A packet has no effect until its tag is verified. Invalid input is counted by reason and
+//! discarded.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -52,9 +52,10 @@ pub(super) struct PacketSource {
 }
 
 impl Node {
-    /// Takes a datagram that arrived from `from`. What follows from it, but for the records to
-    /// apply, is done at the next [`Node::poll_transmit`]: once for all datagrams of a turn, and
-    /// after their records were applied.
+    /// Processes a datagram received from `from`.
+    ///
+    /// Records to apply are available at once. Other work is deferred to the next
+    /// [`Node::poll_transmit`], so it runs once per iteration and after the records are applied.
     pub fn handle_datagram(&mut self, now: Now, from: SocketAddr, via: Via, datagram: &[u8]) {
         let mut body = std::mem::take(&mut self.scratch);
         if let Err(reason) = self.receive(now, from, via, datagram, &mut body) {

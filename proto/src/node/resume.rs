@@ -1,9 +1,10 @@
-//! A peer that goes on where an earlier process was: caches are as they were then, and what has happened since is fetched.
+//! Warm restart: catches up from the stream positions that a previous process saved.
 //!
-//! To the streams it is a peer that was cut off. What is new is that nobody remembers it as such, so it has to prove
-//! by itself that it has caught up: a *witness* is live, which the earlier process knew already and which has heard all that
-//! others issued meanwhile; the horizon has passed the beginning; and every stream is applied up to the head that was known
-//! then. Where all have started anew there is no witness, and nothing can be proven.
+//! The new process behaves like a peer recovering from a partition, but no member remembers it, so
+//! it must prove that it has caught up. The proof needs a live *witness* that the previous process
+//! knew and that has seen everything issued since, a watermark later than this process's start, and
+//! every stream applied up to the head known at that time. If all peers have restarted, there is no
+//! witness and no proof.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,10 @@ impl Node {
         }
     }
 
-    /// How far each stream is applied here, for a process that is to go on from here; `None` for a joiner, whose caches may be older
-    /// than that. A driver that has carried out all outputs may rely on it.
+    /// Returns the applied stream positions to save for a warm restart. They are valid once the
+    /// driver has processed all outputs.
+    ///
+    /// Returns `None` while joining, because the caches may be older than the adopted positions.
     #[must_use]
     pub fn marks_to_resume(&self) -> Option<Marks> {
         let mut marks = self.streams.joined().then(|| self.streams.marks_to_resume())?;
@@ -46,9 +49,10 @@ impl Node {
         Some(marks)
     }
 
-    /// Whether all that was issued before this process began was given out as [`Output::Apply`](crate::event::Output::Apply) or
-    /// [`Output::Flush`](crate::event::Output::Flush), from the marks on from which it [goes on](crate::event::NodeConfig::resume).
-    /// `false` for one that goes on from nowhere.
+    /// Returns `true` once every record between the
+    /// [saved positions](crate::event::NodeConfig::resume) and this process's start has been
+    /// emitted as [`Output::Apply`](crate::event::Output::Apply) or covered by an
+    /// [`Output::Flush`](crate::event::Output::Flush). Always `false` without saved positions.
     pub fn has_caught_up(&mut self) -> bool {
         let (Some(resume), Some(marks)) = (&mut self.resume, &self.config.resume) else {
             return false;

@@ -1,5 +1,5 @@
-//! Strangers and keys: asks unknown senders to prove that they are live, answers those who ask
-//! us, and remembers which peer has which key, so that a new one is used only when all have it.
+//! Challenge-response verification of unknown senders, and key rotation. Tracks the keys that each
+//! peer has announced, so that a new key is used only after all live peers have it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,26 +25,30 @@ const CHALLENGE_PACKET_BYTES: usize =
 /// A packet with an answer to a challenge.
 const RESPONSE_PACKET_BYTES: usize = HEADER_BYTES + PRELUDE_BYTES + section::size(16) + TAG_BYTES;
 
-/// Why the ring of keys stays as it is.
+/// The reason a keyring change was refused. The keyring is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum KeyRefusal {
-    /// The key itself, or the ring.
+    /// The change is not valid for this peer's keyring.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// These live peers have not said that they have the key.
-    #[error("not every live peer has announced the key {id}; missing: {}", names(.peers))]
+    /// Some live peers have not announced the key, so they might be unable to decrypt with it.
+    #[error("cannot use key {id}: add it to every live peer first; missing: {}", names(.peers))]
     Lacking {
-        /// The key.
+        /// The ID of the key.
         id: KeyId,
-        /// Who has not announced it.
+        /// The peers that have not announced the key.
         peers: Vec<PeerName>,
     },
-    /// These live peers close their packets with the key, or have not said with which.
-    #[error("the key {id} may still be in use by: {}", names(.peers))]
+    /// Some live peers still encrypt with the key, or have not announced which key they use.
+    #[error(
+        "cannot drop key {id}: switch every live peer to another key first; may still be in use \
+         by: {}",
+        names(.peers)
+    )]
     StillUsed {
-        /// The key.
+        /// The ID of the key.
         id: KeyId,
-        /// Who.
+        /// The peers that may still use the key.
         peers: Vec<PeerName>,
     },
 }
@@ -119,7 +123,7 @@ const fn wants_much(section: &Section<'_>) -> bool {
 }
 
 impl Node {
-    /// Bytes of lists and bitmaps by which packets are told from recordings.
+    /// Returns the memory used by replay windows, in bytes.
     #[must_use]
     pub fn window_bytes(&self) -> usize {
         self.gate.window_bytes()
@@ -264,70 +268,72 @@ impl Node {
         unconfirmed.iter().filter_map(|peer| self.name_of(*peer).cloned()).collect()
     }
 
-    /// The keys this peer accepts, the one that closes its packets first; none in the clear.
+    /// Returns the keyring, or `None` if the mesh is unencrypted.
     #[must_use]
     pub fn keys(&self) -> Option<&Keyring> {
         self.gate.ring()
     }
 
-    /// The cipher that closes this peer's packets; `None` in the clear.
+    /// Returns the cipher suite for outgoing packets, or `None` if the mesh is unencrypted.
     #[must_use]
     pub fn suite(&self) -> Option<Suite> {
         self.gate.suite()
     }
 
-    /// From where the last packet came whose key this peer does not accept, within the last minute,
-    /// and which key it was; none of a packet in the clear. Anybody can send such a packet, in the
-    /// name of any address: it is a hint for people, who may have given peers different keys.
+    /// Returns the source and key ID of the latest packet rejected for its key in the last minute.
+    /// The ID is `None` if that packet was unencrypted.
+    ///
+    /// The packet is unauthenticated and may be spoofed, so this is only a diagnostic hint that
+    /// peers have different keys.
     #[must_use]
     pub fn refused_key(&self, now: Now) -> Option<(SocketAddr, Option<KeyId>)> {
         let Refused { at, from, key, .. } = self.peer_keys.refused?;
         (now.at < at + REFUSED_FOR).then_some((from, key))
     }
 
-    /// From where the last packet of a mesh with another name came, within the last minute. As much of a
-    /// hint as [`refused_key`](Self::refused_key).
+    /// Returns the source of the latest packet from another cluster in the last minute. Only a
+    /// hint, like [`refused_key`](Self::refused_key).
     #[must_use]
     pub fn foreign_cluster(&self, now: Now) -> Option<SocketAddr> {
         let Refused { at, from, .. } = self.peer_keys.foreign?;
         (now.at < at + REFUSED_FOR).then_some(from)
     }
 
-    /// From where the last packet came that is in a wire version which this peer can't read, within the
-    /// last minute. As much of a hint as [`refused_key`](Self::refused_key).
+    /// Returns the source of the latest packet with an unsupported wire version in the last minute.
+    /// Only a hint, like [`refused_key`](Self::refused_key).
     #[must_use]
     pub fn other_version(&self, now: Now) -> Option<SocketAddr> {
         let Refused { at, from, .. } = self.peer_keys.other_version?;
         (now.at < at + REFUSED_FOR).then_some(from)
     }
 
-    /// How many senders have proven themselves; those that were silent for long are forgotten.
+    /// Returns the number of verified senders. Senders are forgotten after a long silence.
     #[must_use]
     pub fn senders(&self) -> usize {
         self.gate.senders()
     }
 
-    /// Accepts one more key, and tells everybody.
+    /// Adds a key to the keyring and announces it to all peers.
     ///
     /// # Errors
-    /// [`KeyError`], when nothing has changed.
+    /// Returns [`KeyError`] if the key cannot be added. The keyring is unchanged.
     pub fn add_key(&mut self, key: Key) -> Result<(), KeyError> {
         self.gate.add_key(key)?;
         self.tell_all(false);
         Ok(())
     }
 
-    /// Forgets what peers said of their keys and asks all of them anew. Ask before
-    /// [`use_key`](Self::use_key) and [`drop_key`](Self::drop_key), and give the answers time.
+    /// Discards the peers' key announcements and requests new ones. Call this before
+    /// [`use_key`](Self::use_key) or [`drop_key`](Self::drop_key), and allow time for responses.
     pub fn ask_keys(&mut self) {
         self.peer_keys.peers.clear();
         self.tell_all(true);
     }
 
-    /// Closes packets with this key from now on, if every live peer said that it has it.
+    /// Makes a key the primary key, if every live peer has announced it.
     ///
     /// # Errors
-    /// [`KeyRefusal`], when nothing has changed; those who did not say so are asked again.
+    /// Returns [`KeyRefusal`] otherwise, and queries those peers again. The keyring is unchanged.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), KeyRefusal> {
         let ring = self.gate.ring().ok_or(KeyError::NoKeys)?;
         if ring.find(id).is_none() {
@@ -342,10 +348,10 @@ impl Node {
         Ok(())
     }
 
-    /// No longer accepts this key, if every live peer said that it closes packets with another.
+    /// Removes a key, if every live peer has announced that it encrypts with another.
     ///
     /// # Errors
-    /// [`KeyRefusal`], when nothing has changed; those who did not say so are asked again.
+    /// Returns [`KeyRefusal`] otherwise, and queries those peers again. The keyring is unchanged.
     pub fn drop_key(&mut self, id: KeyId) -> Result<(), KeyRefusal> {
         let ring = self.gate.ring().ok_or(KeyError::NoKeys)?;
         if ring.find(id).is_none() {

@@ -1,8 +1,8 @@
-//! Packets on their way out: header, prelude, sections, seal.
+//! The send path: assembles the header, prelude and sections of a packet, and encrypts it.
 //!
-//! Order: control (liveness first, as it was asked for), own batches, relays, answers to pulls,
-//! then the batch being gathered. A small packet takes along the own head and heads that moved
-//! lately, every few milliseconds.
+//! Packets are sent in this order: control (membership first), local batches, relayed batches, pull
+//! responses, and the batch being built. Every few milliseconds, a small packet also piggybacks this
+//! peer's head and other recently advanced heads.
 
 use std::time::Duration;
 
@@ -66,8 +66,9 @@ struct Cut {
 }
 
 impl Node {
-    /// Writes the next packet into `buf` (cleared first) and returns where it goes; `None` when
-    /// there is none. Its length never exceeds the configured packet size.
+    /// Clears `buf`, writes the next packet into it, and returns the packet's destination.
+    ///
+    /// Returns `None` if there is nothing to send. A packet never exceeds the configured size.
     pub fn poll_transmit(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
         if self.undriven {
             self.drive(now);

@@ -1,10 +1,9 @@
-//! Whom to trust in what: limits on how often peers may ask, numbers that cannot be true, and
-//! members that are not believed about others any more.
+//! Defences against faulty members: rate limits, plausibility checks and quarantine.
 //!
-//! A peer in quarantine is heard for itself: its records, its own head, what it lacks and what it
-//! confirms. What it says of others has no effect: their heads, their records unless they are
-//! members, and ranges of theirs that it calls gone. So nothing is lost that a working peer would
-//! not supply as well, and nobody allocates or flushes on its word.
+//! A quarantined peer is trusted only about itself: its records, head, pulls and acknowledgements.
+//! Its claims about others are ignored: their heads, their records unless they are members, and
+//! ranges that it reports as unavailable. Healthy peers supply the same information, so nothing is
+//! lost, and the quarantined peer cannot trigger allocations or flushes for other streams.
 
 use std::net::SocketAddr;
 
@@ -105,7 +104,7 @@ const fn is_violation(reason: DropReason) -> bool {
 }
 
 impl Node {
-    /// Members in quarantine: they sent what no working peer sends, lately and often.
+    /// Returns the members that are quarantined for repeated, recent protocol violations.
     pub fn quarantined(&self, now: Now) -> impl Iterator<Item = PeerId> {
         self.trust.quarantine.quarantined(now.at)
     }
@@ -118,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Members whose stamps are far ahead of this peer's calendar, lately and often.
+    /// Returns the members whose recent timestamps were repeatedly far ahead of the local clock.
     pub fn clocks_ahead(&self, now: Now) -> impl Iterator<Item = PeerId> {
         self.trust.clocks_ahead.quarantined(now.at)
     }

@@ -1,7 +1,8 @@
-//! Notes: what is said of records beside what they drop.
+//! Notes: optional record metadata, such as priority, targets and trace context.
 //!
-//! They follow the archive of a batch as parts: a kind, the run they are about, a length, and bytes. A
-//! reader skips kinds that it does not know, so that more can be said without a new version (W-10).
+//! Notes follow a batch's archive as type-length-value parts, each naming the run of records it
+//! applies to. Readers skip unknown types, so metadata can be added without a new wire version
+//! (W-10).
 
 use std::str;
 use std::sync::Arc;
@@ -11,39 +12,40 @@ use crate::id::{Label, PeerId};
 use crate::limits::{REASON_BYTES_MAX, TARGETS_MAX};
 use crate::wire::bytes::{Reader, Write};
 
-/// What is said of a run of records.
+/// Optional metadata for a run of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Note {
-    /// Why they were published, for people: 1 to [`REASON_BYTES_MAX`] bytes.
+    /// Human-readable reason for the invalidation, 1 to [`REASON_BYTES_MAX`] bytes.
     pub reason: Option<Arc<str>>,
-    /// Their origin waits for confirmations: whoever applies them confirms at once.
+    /// Whether the origin is waiting for acknowledgements, so receivers acknowledge immediately.
     pub urgent: bool,
-    /// They are a group: whoever applies them drops them as one.
+    /// Whether the records form a group that receivers apply atomically.
     pub group: bool,
-    /// What they drop may be shown, as stale, until it is loaded anew.
+    /// Whether the invalidated values may be served as stale until they are reloaded.
     pub soft: bool,
-    /// Whether they went ahead of others, at their origin.
+    /// The priority with which the origin published the records.
     pub priority: Priority,
-    /// Who drops anything. Everybody, if nobody is named.
+    /// The peers that apply the invalidation. `None` means all peers.
     pub targets: Option<Arc<Targets>>,
-    /// The span in which they were published.
+    /// The trace span in which the records were published.
     pub trace: Option<Trace>,
-    /// The region that they came from, if another one.
+    /// The source region, if the records came from another region.
     pub region: Option<Label>,
-    /// Regions that they passed on their way from there.
+    /// The regions that forwarded the records.
     pub via: Option<Arc<[Label]>>,
-    /// Other regions that gateways carry them to, at most [`TARGETS_MAX`]; all of them, if this is `None`.
+    /// The other regions that gateways forward the records to, at most [`TARGETS_MAX`]. `None`
+    /// means all regions.
     pub regions: Option<Arc<[Label]>>,
 }
 
-/// A span of a trace, as W3C's trace context names it.
+/// A W3C Trace Context span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trace {
-    /// The trace.
+    /// The trace ID.
     pub id: [u8; 16],
-    /// The span.
+    /// The span ID.
     pub span: [u8; 8],
-    /// Whether it is recorded, in the lowest bit.
+    /// The trace flags. The lowest bit is the sampled flag.
     pub flags: u8,
 }
 
@@ -65,45 +67,46 @@ impl Trace {
     }
 }
 
-/// Which records an origin numbers first, of those that wait.
+/// The priority of a record in the publishing peer's send queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Priority {
-    /// In the order in which they came.
+    /// Published in first-in, first-out order. This is the default.
     #[default]
     Normal,
-    /// Ahead of all that are not, and also while the window is full for those.
+    /// Published ahead of queued normal records, even while flow control holds those back.
     High,
 }
 
 impl Priority {
-    /// How many there are.
+    /// The number of priority levels.
     pub const COUNT: usize = 2;
 }
 
-/// Peers that drop what some records name: each that is named itself, or by its zone. The others only
-/// count these records as applied.
+/// The peers that apply a targeted invalidation, selected by name or by zone.
+///
+/// Other peers mark the records as applied without invalidating anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Targets {
-    /// Peers by their names' numbers.
+    /// IDs of the targeted peers.
     pub peers: Vec<PeerId>,
-    /// Zones by their names; none is empty.
+    /// Names of the targeted zones. No name is empty.
     pub zones: Vec<Label>,
 }
 
 impl Targets {
-    /// Whether a peer is one of them.
+    /// Returns `true` if the peer or its zone is targeted.
     #[must_use]
     pub fn include(&self, peer: PeerId, zone: &Label) -> bool {
         self.peers.contains(&peer) || self.zones.contains(zone)
     }
 
-    /// How many are named; at most [`TARGETS_MAX`].
+    /// Returns the number of peers and zones, at most [`TARGETS_MAX`].
     #[must_use]
     pub const fn len(&self) -> usize {
         self.peers.len() + self.zones.len()
     }
 
-    /// Whether nobody is named.
+    /// Returns `true` if no peer or zone is listed.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0

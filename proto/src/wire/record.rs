@@ -1,40 +1,41 @@
-//! Records: one invalidation or message each, as it goes into a batch.
+//! Records: the individual invalidations and messages that make up a batch.
 
 use crate::id::{KeyHash, Namespace};
 use crate::limits::KEY_BYTES_MAX;
 use crate::wire::note::{Note, Priority};
 
-/// What a record drops from the caches that hold its namespace.
+/// The type of a record, which determines what it invalidates in its namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecordKind {
-    /// One key.
+    /// Invalidates one key.
     Key,
-    /// Everything in the namespace. Kinds this version does not know are read as this one: too much is
-    /// dropped, never too little (W-12).
+    /// Invalidates the whole namespace.
+    ///
+    /// Kinds that this version does not know are read as this kind, so an older peer invalidates
+    /// too much rather than too little (W-12 in `proto/WIRE.md`).
     Namespace,
-    /// Every value that was stored with a tag.
+    /// Invalidates every entry that was stored with a tag.
     Tag,
-    /// Every key that begins with some bytes.
+    /// Invalidates every key that begins with a prefix.
     Prefix,
-    /// Every key that a pattern matches.
+    /// Invalidates every key that matches a glob pattern.
     Pattern,
-    /// One key, and every value that was stored as depending on it.
+    /// Invalidates one key and every entry that was stored as depending on it.
     Cascade,
-    /// Every value that hangs on a lease, once that is over. Mostly it keeps the lease alive, and drops
-    /// nothing: see [`LeaseRecord`](super::lease::LeaseRecord).
+    /// Grants, renews or revokes a lease. Attached entries are invalidated only when the lease
+    /// ends.
     Lease,
-    /// Nothing: bytes for those who watch a key. Its text is a [`message_text`].
+    /// Delivers an application message to the watchers of a key. Invalidates nothing.
     Message,
-    /// One key, in caches. Its holders keep what it says of the value: see
-    /// [`ValueRecord`](super::value::ValueRecord).
+    /// Changes a replicated value. Replicas apply the change, and caches invalidate the key.
     Value,
-    /// One key, where no newer value of it is. Caches that have an older one take the new one that comes with it:
-    /// see [`PushRecord`](super::push::PushRecord).
+    /// Invalidates one key and carries its new value. A cache that has an older value replaces it,
+    /// and a cache that has a newer value keeps it.
     Push,
 }
 
 impl RecordKind {
-    /// All of them, by their number on the wire.
+    /// All kinds, in the order of their wire numbers.
     pub const ALL: [Self; 10] = [
         Self::Key,
         Self::Namespace,
@@ -48,7 +49,7 @@ impl RecordKind {
         Self::Push,
     ];
 
-    /// Its name, for people and for other programs.
+    /// Returns the kind's lowercase name, such as `key`, for display and machine-readable output.
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
@@ -79,9 +80,9 @@ impl RecordKind {
     }
 }
 
-/// The text of a message: the length of its key in two bytes, the key, and what it says.
+/// Encodes the text of a message record: the key's length in two bytes, the key, and the payload.
 ///
-/// `None` when that exceeds [`KEY_BYTES_MAX`].
+/// Returns `None` if the result exceeds [`KEY_BYTES_MAX`].
 #[must_use]
 pub fn message_text(key: &[u8], says: &[u8]) -> Option<Vec<u8>> {
     let len = u16::try_from(key.len()).ok()?;
@@ -89,7 +90,8 @@ pub fn message_text(key: &[u8], says: &[u8]) -> Option<Vec<u8>> {
     (text.len() <= KEY_BYTES_MAX).then_some(text)
 }
 
-/// The key of a message, and what it says. Of a text that is none, all counts as the key.
+/// Splits the text of a message record into key and payload. Malformed text is returned whole as
+/// the key.
 #[must_use]
 pub fn split_message(text: &[u8]) -> (&[u8], &[u8]) {
     let split = text
@@ -101,27 +103,27 @@ pub fn split_message(text: &[u8]) -> (&[u8], &[u8]) {
 /// One invalidation, or one message.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
-    /// What it drops.
+    /// The record's type.
     pub kind: RecordKind,
-    /// Of which cache.
+    /// The namespace it applies to.
     pub namespace: &'a Namespace,
-    /// The key's hash. Means nothing for other kinds, or where there is a text.
+    /// The key's hash. Ignored if the record has a text, or if its kind does not name a key.
     pub hash: KeyHash,
-    /// The tag, the prefix, the pattern, the lease or the message; and the key, where the namespace carries keys. At most
-    /// [`KEY_BYTES_MAX`] bytes.
+    /// The tag, prefix, pattern, lease or message, or the key if the namespace transmits keys. At
+    /// most [`KEY_BYTES_MAX`] bytes.
     pub text: Option<&'a [u8]>,
-    /// What is said of it beside.
+    /// Optional metadata, such as priority and targets.
     pub note: Option<&'a Note>,
 }
 
 impl<'a> Record<'a> {
-    /// Drops a key that stays at home: its hash travels.
+    /// Creates a key invalidation that transmits only the key's hash.
     #[must_use]
     pub const fn key(namespace: &'a Namespace, hash: KeyHash) -> Self {
         Self { kind: RecordKind::Key, namespace, hash, text: None, note: None }
     }
 
-    /// Whether it goes ahead of others.
+    /// Returns the record's priority.
     #[must_use]
     pub fn priority(&self) -> Priority {
         self.note.map_or(Priority::Normal, |note| note.priority)

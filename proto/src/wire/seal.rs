@@ -1,8 +1,8 @@
-//! The seal around a packet's body: the plain check of meshes without a key, and the ciphers.
+//! Packet protection: authenticated encryption, or a checksum in meshes without a key.
 //!
-//! One sealed packet serves every receiver. Opening writes the body into a buffer aligned for the
-//! batch archive, so that it can be read in place. Which packets may be opened, and with which
-//! key, is decided in [`crate::admit`].
+//! A packet is encrypted once for all receivers. Decryption writes the body into a buffer aligned
+//! for the batch archive, so it can be read in place. [`crate::admit`] decides which packets are
+//! decrypted, and with which key.
 
 use std::fmt;
 
@@ -16,12 +16,12 @@ use zeroize::{ZeroizeOnDrop, Zeroizing};
 use crate::error::DropReason;
 use crate::key::{KeyId, Root};
 
-/// A buffer aligned for everything that is read from it in place.
+/// A packet body buffer, aligned for zero-copy reads.
 pub type BodyBuffer = AlignedVec<16>;
 
-/// Bytes that the plain check adds behind the body (W-5).
+/// Length of the checksum that follows an unencrypted body, in bytes (W-5).
 pub const PLAIN_TAG_BYTES: usize = 8;
-/// Bytes that a cipher adds behind the body (W-41).
+/// Length of the authentication tag that follows an encrypted body, in bytes (W-41).
 pub const TAG_BYTES: usize = 16;
 
 const PLAIN_SEED: u64 = 0x7765_6674_2e70_6c6e;
@@ -32,18 +32,20 @@ fn plain_tag(clear: &[u8], body: &[u8]) -> [u8; PLAIN_TAG_BYTES] {
     (rapidhash_v3_seeded(body, &SECRETS) ^ head.rotate_left(23)).to_le_bytes()
 }
 
-/// Closes a packet without a secret: an eight-byte check that finds damage, not attackers (W-5).
-/// `packet[..body_at]` is the encoded header, the rest the body.
+/// Appends an eight-byte checksum, which detects corruption but not tampering (W-5).
+///
+/// `packet[..body_at]` is the encoded header, and the rest is the body.
 pub fn seal_plain(packet: &mut Vec<u8>, body_at: usize) {
     let (clear, body) = packet.split_at(body_at);
     let tag = plain_tag(clear, body);
     packet.extend_from_slice(&tag);
 }
 
-/// Checks a body that was closed without a secret and writes it into `body`.
+/// Verifies the checksum of an unencrypted body, and copies the body into `body`.
 ///
 /// # Errors
-/// [`DropReason::Truncated`] or [`DropReason::BadTag`].
+/// Returns [`DropReason::Truncated`] if the checksum is missing, or [`DropReason::BadTag`] if it
+/// does not match.
 pub fn open_plain(clear: &[u8], sealed: &[u8], body: &mut BodyBuffer) -> Result<(), DropReason> {
     let (plain, tag) = sealed.split_last_chunk::<PLAIN_TAG_BYTES>().ok_or(DropReason::Truncated)?;
     if plain_tag(clear, plain) != *tag {
@@ -54,19 +56,22 @@ pub fn open_plain(clear: &[u8], sealed: &[u8], body: &mut BodyBuffer) -> Result<
     Ok(())
 }
 
-/// The ciphers (W-41). Every peer opens both; each closes with the one its processor is good at.
+/// A cipher suite for packet encryption (W-41 in `proto/WIRE.md`).
+///
+/// Every peer can decrypt both suites, and encrypts with the one that suits its processor.
+#[doc(alias = "cipher")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 #[non_exhaustive]
 pub enum Suite {
-    /// AES-256-GCM: several bytes a cycle where the processor has instructions for it.
+    /// AES-256-GCM, which is fastest on processors with AES instructions.
     Aes256Gcm = 1,
-    /// ChaCha20-Poly1305: fast, and in constant time, on any processor.
+    /// ChaCha20-Poly1305, which is fast and constant-time on any processor.
     ChaCha20Poly1305 = 2,
 }
 
 impl Suite {
-    /// The suite with this byte in the header; `None` if it is not known.
+    /// Returns the suite that a packet header byte identifies, or `None` if it is unknown.
     #[must_use]
     pub const fn from_wire(byte: u8) -> Option<Self> {
         match byte {
@@ -76,7 +81,7 @@ impl Suite {
         }
     }
 
-    /// Its name, for people.
+    /// Returns the suite's display name, such as `AES-256-GCM`.
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {

@@ -271,6 +271,9 @@ fn multicast_carries_to_whoever_confirmed_it_and_falls_back() {
     net.run_while("converged", SECOND, Net::converged);
     let sent = net.sent_by[0] - before;
     assert!(sent < 150, "{sent} packets for 10,000 records to four receivers");
+    // Unicast would take four packets per batch; some packets here are control traffic.
+    let batches = net.peer(0).node.stats().batches_issued;
+    assert!(sent < 2 * batches, "{sent} packets for {batches} batches");
     net.multicast_works = false;
     publish(&mut net, 0, 100);
     net.run_while("repaired while nobody noticed", 5 * SECOND, Net::converged);
