@@ -1,13 +1,17 @@
-//! Opens files that somebody else has named: settings, secrets, lists of seeds.
+//! Safe reading of user-specified files, such as configuration, secrets and seed lists.
 //!
-//! A name can lead to anything. To open a pipe that nobody writes to would wait for ever, and a device
-//! may never end: both are refused, and whoever reads says how much is too much.
+//! Only regular files are accepted, because opening a pipe can block forever and a device may never
+//! end. Callers set a size limit.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-/// Opens a regular file for reading; never waits for another process.
+/// Opens a regular file for reading, without blocking on another process.
+///
+/// # Errors
+///
+/// Fails if the path cannot be opened or is not a regular file.
 pub fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true);
@@ -18,16 +22,20 @@ pub fn open(path: &Path) -> io::Result<File> {
     }
     let file = options.open(path)?;
     if !file.metadata()?.is_file() {
-        return Err(io::Error::other("it is a directory, a pipe or a device, not a regular file"));
+        return Err(io::Error::other("not a regular file (it is a directory, pipe or device)"));
     }
     Ok(file)
 }
 
-/// The text of a regular file; one of more than `bytes_max` bytes is refused.
+/// Reads a regular file into a string.
+///
+/// # Errors
+///
+/// Fails if the file cannot be [opened](open) or read, is not UTF-8 or exceeds `bytes_max` bytes.
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
     let mut text = String::new();
     if open(path)?.take(bytes_max + 1).read_to_string(&mut text)? as u64 > bytes_max {
-        return Err(io::Error::other(format!("it has more than {bytes_max} bytes")));
+        return Err(io::Error::other(format!("the file has more than {bytes_max} bytes")));
     }
     Ok(text)
 }

@@ -1,5 +1,6 @@
-//! What any bytes may do to the decoders of the library; see [`weft_proto::hostile`], whose functions
-//! are here too. Not part of the public interface.
+//! Fuzz targets for the library's decoders, together with those of [`weft_proto::hostile`].
+//!
+//! Not part of the public API.
 
 use crate::coherence::ConsistencyToken;
 
@@ -14,7 +15,7 @@ fn token(bytes: &[u8]) {
     }
 }
 
-/// Decoders of the core and of the library.
+/// Returns the fuzz targets for the decoders of `weft-proto` and of this crate.
 pub fn targets() -> impl Iterator<Item = Target> {
     let own = [
         Target { name: "directory", make: || Box::new(crate::directory::any_sections()) },

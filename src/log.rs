@@ -1,12 +1,11 @@
-//! What there is to log, on its way to `tracing`.
+//! Asynchronous logging: forwards events to `tracing` from a dedicated thread.
 //!
-//! A subscriber is code of the application: it may panic, and it may block. So the mesh's loop, and
-//! whoever else has something to tell, leaves it to a thread that does nothing else.
-//! In: events, by macros that are called like `tracing`'s own and keep level, target and fields. What
-//! an event names moves into it. Out: the same events, in their order, a moment later.
+//! A subscriber is application code that may block or panic, so the event loop and other internal
+//! callers never invoke it directly. The macros here mirror those of `tracing` and preserve level,
+//! target, fields and order. They take ownership of the values that an event refers to.
 //!
-//! Events that find too many waiting are lost, and so are those that the subscriber panics at. Both are
-//! counted, and one line tells of them once the subscriber works again.
+//! An event is lost if the queue is full or the subscriber panics on it. Both cases are counted and
+//! reported in one log line when the subscriber recovers.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -107,7 +106,7 @@ fn tell(event: impl FnOnce()) {
         tracing::warn!(
             full,
             panicked,
-            "log events were lost: too many waited for the subscriber, or it panicked"
+            "log events were lost because the tracing subscriber was too slow or panicked"
         );
     };
     if contain(line).is_ok() {
@@ -127,8 +126,8 @@ pub(crate) fn warning() -> Option<String> {
     let busy = LOG.busy();
     (busy >= LATE_WARNED).then(|| {
         format!(
-            "the program's `tracing` subscriber has been busy with one event for {} s: nothing else is \
-             logged, and what comes is lost once {EVENTS_MAX} events wait",
+            "the application's `tracing` subscriber has been blocked on one event for {} s; \
+             logging is stalled, and new events are dropped once {EVENTS_MAX} are queued",
             busy.as_secs()
         )
     })

@@ -1,9 +1,8 @@
-//! One peer without sockets, clock or thread: its node, the caches of its process, the queue of
-//! what they publish, and the order in which a turn does things.
+//! The sans-I/O core of a peer: its protocol state machine, caches and publish queue.
 //!
-//! In: whatever a [`Driver`] brings: datagrams, the time, packets taken off its hands. Out: effects
-//! on the caches, and events. The loop of a real process and the simulator drive it alike, so what is
-//! proven of one holds for the other.
+//! A [`Driver`] supplies datagrams and time, and sends the outgoing packets. This module fixes the
+//! order of the steps in each iteration. The real event loop and the simulator both drive it, so
+//! the simulator tests the code that runs in production.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

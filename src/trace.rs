@@ -1,7 +1,8 @@
-//! Traces that go on at other peers, by OpenTelemetry.
+//! OpenTelemetry trace context propagation between peers.
 //!
-//! In: the span in which something is published, and at another peer the record that names it. Out: a span there, when its caches
-//! have applied the record. Exporters are the application's, so they run on the thread for logs, never on the loop's.
+//! A record carries the context of the span in which it was published, and each peer that applies
+//! it emits a child span. Exporters are application code, so they run on the logging thread and
+//! never on the event loop.
 
 use std::sync::Arc;
 #[cfg(feature = "opentelemetry")]

@@ -1,9 +1,9 @@
-//! Cuts messages into sections that fit a packet, and puts them together again.
+//! Fragmentation and reassembly of gossip messages.
 //!
-//! A section is `id: u32, index: u8, total: u8` (little endian), then up to [`CHUNK_BYTES`] of the
-//! message; all but the last are full. In: messages, or sections with their sender. Out: sections,
-//! or whole messages. A lost section loses its message: gossip sends a newer one. Everything a
-//! sender can make us hold is bounded, per sender and in all; the oldest goes first.
+//! A fragment is `id: u32, index: u8, total: u8` (little endian), followed by up to [`CHUNK_BYTES`]
+//! of the message. All fragments but the last are full. Losing one loses the message, and gossip
+//! later sends a newer one. Reassembly memory is bounded per sender and in total; the oldest
+//! partial message is evicted first.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

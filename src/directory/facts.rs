@@ -1,7 +1,6 @@
-//! What a fact may look like, and the book in which facts about all peers are looked up.
+//! Validation of member metadata, and an immutable snapshot of all members' metadata.
 //!
-//! In: facts from the application, node states from chitchat. Out: checked facts, and an immutable
-//! book that readers share. A node's facts are copied only when chitchat's version of them moved.
+//! A node's entries are copied into a new snapshot only when their chitchat version has changed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,32 +16,34 @@ pub(crate) const FACT_KEY_BYTES_MAX: usize = 64;
 /// A fact's value: a list of addresses or a summary line. Far below chitchat's 64 KiB.
 pub(crate) const FACT_VALUE_BYTES_MAX: usize = 1024;
 
-/// A fact, or the peer's own name, is not within the limits.
+/// The error returned when [member metadata](crate::MeshBuilder::fact) exceeds its limits.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InvalidFact {
-    /// The key is empty, too long or not printable ASCII.
+    /// The key is empty, is longer than 64 bytes, or is not printable ASCII without spaces. The
+    /// peer's name has the same limits.
     #[error(
-        "directory key {key:?} is not valid: 1 to {FACT_KEY_BYTES_MAX} bytes of printable ASCII without spaces"
+        "invalid metadata key {key:?}: must be 1 to {FACT_KEY_BYTES_MAX} bytes of printable ASCII \
+         without spaces"
     )]
     Key {
-        /// The key, cut to 80 characters.
+        /// The rejected key, truncated to 80 characters.
         key: String,
     },
-    /// The value is too long.
+    /// The value is longer than 1,024 bytes.
     #[error(
-        "the value of directory key {key:?} has {len} bytes; the longest allowed is {FACT_VALUE_BYTES_MAX}"
+        "the value of metadata key {key:?} is {len} bytes long; the limit is {FACT_VALUE_BYTES_MAX}"
     )]
     ValueTooLong {
-        /// Which fact.
+        /// The key of the rejected entry.
         key: String,
-        /// How long its value is, in bytes.
+        /// The length of the value in bytes.
         len: usize,
     },
-    /// The peer has as many facts as it may.
-    #[error("no room for directory key {key:?}: a peer has at most {FACTS_MAX} facts")]
+    /// The peer already has the maximum of 256 entries.
+    #[error("cannot add metadata key {key:?}: a peer can have at most {FACTS_MAX} entries")]
     TooMany {
-        /// Which fact.
+        /// The key of the rejected entry.
         key: String,
     },
 }

@@ -1,8 +1,8 @@
-//! Refuses messages that would unpack to far more than they weigh, before chitchat unpacks them.
+//! Rejects decompression bombs before they reach chitchat.
 //!
-//! In: a message's bytes. Out: yes or no. Chitchat bounds each compressed block to 64 KiB but not
-//! how many there are, and a block of zeros takes a dozen bytes. This walks the frame (a digest of
-//! nodes, then blocks with their length) without unpacking; what is inside is chitchat's to judge.
+//! Chitchat limits each compressed block to 64 KiB but does not limit the number of blocks, and a
+//! block of zeros compresses to a dozen bytes. This check walks the framing (a node digest, then
+//! length-prefixed blocks) without decompressing. Chitchat validates the contents.
 
 /// Blocks in one message. Chitchat's sender fills blocks of 16 KiB, so 256 hold 4 MiB of facts in
 /// one message of 64 KiB; a message made to hurt unpacks to 16 MiB at most.

@@ -1,22 +1,18 @@
-//! The directory: slow facts about peers, such as roles, service addresses and versions.
+//! The directory: gossiped member metadata, such as roles, service addresses and versions.
 //!
-//! In: facts about this peer, addresses of peers that came up, and the directory sections of
-//! packets. Out: directory sections to send, and what is known about any peer by name.
+//! Chitchat (Scuttlebutt anti-entropy) replicates the metadata. Its messages are fragmented into
+//! sections of Weft's packets and reassembled here. Chitchat 0.11 is the last version whose
+//! messages can be serialised externally; later ones require their own unencrypted socket.
 //!
-//! Chitchat (Scuttlebutt reconciliation) does the work, over our packets: its messages are cut
-//! into chunks that fit a section, and put together again here. Version 0.11 because it is the last
-//! whose messages can be serialised from outside; later ones insist on a socket of their own, in
-//! the clear.
+//! Correctness never depends on the directory. Metadata can take tens of seconds to arrive and may
+//! be outdated or missing, and messages are dropped and counted instead of applying backpressure.
+//! Chitchat's failure detector only selects gossip partners and does not affect membership. The
+//! directory is independent of the mesh's protocol and socket. It supports about 1,000 peers,
+//! because chitchat sends a digest of all peers in one message of at most 64 KiB.
 //!
-//! It is never in the path of correctness: facts arrive in tens of seconds, may be old or absent,
-//! and messages are dropped (and counted) rather than waited for. It is never a second opinion on
-//! who is alive: chitchat's failure detector only picks its gossip partners. It knows neither the
-//! mesh's protocol nor its socket, and it holds up to about 1,000 peers, because chitchat sends a
-//! digest of all peers in one message of 64 KiB at most.
-//!
-//! Chitchat panics on some messages that only a faulty or hostile member sends. It therefore runs
-//! in a task of its own, which is watched, restarted with nothing but our own facts, and counted.
-//! This needs unwinding: a build with `panic = "abort"` loses that protection.
+//! Chitchat panics on some messages that only a faulty or malicious member would send. It therefore
+//! runs in a supervised task, which is restarted with only this peer's metadata; restarts are
+//! counted. This relies on unwinding, so a build with `panic = "abort"` loses the protection.
 
 mod chunk;
 mod facts;

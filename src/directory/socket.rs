@@ -1,7 +1,7 @@
-//! Chitchat's socket, made of two bounded queues.
+//! A chitchat transport backed by two bounded queues.
 //!
-//! In: whole messages with their sender. Out: sections for the outbox. Never blocks chitchat and
-//! never fails while its queues live: what does not fit is dropped and counted.
+//! It receives reassembled messages and sends fragments. It never blocks chitchat or fails while
+//! the queues exist: messages that do not fit are dropped and counted.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Counters of the directory. In: increments from its tasks. Out: a plain struct for metrics.
+//! Counters for metadata gossip, and their snapshot for metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,8 +1,8 @@
-//! Runs chitchat, watches it, and starts it anew when it dies.
+//! Supervises the chitchat task and restarts it when it fails.
 //!
-//! In: sections from the inbox and wishes (facts to set, peers to contact, stop). Out: sections in
-//! the outbox and the book of facts. One task; chitchat's own task is its only child and ends
-//! before it does. All waiting is for an event or a due time: an idle directory does not wake up.
+//! The supervisor feeds chitchat incoming messages and commands, and publishes metadata snapshots.
+//! Chitchat's task is its only child and stops before it does. The supervisor waits only for events
+//! and deadlines, so it does not poll while idle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -165,7 +165,7 @@ impl Supervisor {
                 wait = self.tuning.restart_wait;
             }
             self.shared.counters.restarts.add(1);
-            log::warn!(%reason, wait_ms = wait.as_millis(), "the directory is started anew");
+            log::warn!(%reason, wait_ms = wait.as_millis(), "restarting member metadata gossip");
             if self.rest(wait).await {
                 return;
             }
@@ -223,7 +223,7 @@ impl Supervisor {
             let contact_at = self.contact_at();
             tokio::select! {
                 result = &mut died => {
-                    break Ended::Died(result.err().map_or_else(|| "it stopped".to_owned(), |e| e.to_string()));
+                    break Ended::Died(result.err().map_or_else(|| "the task exited".to_owned(), |e| e.to_string()));
                 }
                 section = self.inbox.recv() => match section {
                     Some((from, section)) => self.read(from, &section, &messages),
@@ -320,7 +320,7 @@ impl Supervisor {
                     state.set(key, value);
                 }
             }))
-            .map_err(|_| "its own state could not be set".to_owned())
+            .map_err(|_| "cannot set this peer's metadata".to_owned())
         };
         chitchat.with_chitchat(set).await?;
         self.shared.moved.notify_one();
@@ -331,10 +331,13 @@ impl Supervisor {
         let before = self.shared.book.load_full();
         let book = chitchat.with_chitchat(|chitchat| before.next(chitchat.node_states())).await;
         if book.states > STATES_MAX {
-            return Err(format!("it held {} nodes, more than {STATES_MAX}", book.states));
+            return Err(format!("{} node states exceed the limit of {STATES_MAX}", book.states));
         }
         if book.bytes > BYTES_MAX {
-            return Err(format!("it held {} bytes, more than {BYTES_MAX}", book.bytes));
+            return Err(format!(
+                "{} bytes of metadata exceed the limit of {BYTES_MAX}",
+                book.bytes
+            ));
         }
         self.shared.book.store(Arc::new(book));
         Ok(())
@@ -362,7 +365,7 @@ impl Supervisor {
         let due = now + self.tuning.gossip_interval;
         self.contacts.insert(addr, Contact { due, tries: tries + 1 });
         if chitchat.gossip(addr).is_err() {
-            log::debug!(%addr, "not contacted: the directory is stopping");
+            log::debug!(%addr, "peer not contacted: metadata gossip is stopping");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Directories on a network made of queues: loss, large nodes, garbage, and messages that kill.
+//! Tests of metadata gossip over in-memory queues, with loss, large states and malformed messages.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

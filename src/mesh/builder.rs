@@ -1,4 +1,4 @@
-//! From what a user says to a running mesh: every setting checked, with a message that names it.
+//! [`MeshBuilder`]: configuration, validation and startup of a peer.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -20,18 +20,37 @@ use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
 use crate::view::HorizonPolicy;
 use weft_cache::{Horizon, TimeSource};
 
-/// The port peers use unless told otherwise.
+/// The default UDP port for mesh traffic.
 pub const DEFAULT_PORT: u16 = 7946;
-/// Records that may wait for the loop before publishers do. A full queue is some tens of
-/// milliseconds of work, at 32 bytes a record 2 MiB.
+/// The default for [`MeshBuilder::queue_capacity`], in records.
+///
+/// At 32 bytes per record, a full queue takes 2 MiB.
 pub const QUEUE_RECORDS_DEFAULT: usize = 65_536;
-/// Batches a watcher may be behind before it misses some.
+/// The default for [`MeshBuilder::watch_capacity`], in batches.
 pub const WATCH_BATCHES_DEFAULT: usize = 4_096;
-/// Bytes of socket buffer asked of the system, each way.
+/// The default for [`MeshBuilder::socket_buffer`], in bytes.
 pub const SOCKET_BUFFER_DEFAULT: usize = 4 * 1024 * 1024;
 
-/// Sets up a [`Mesh`]. Every setting has a default; nothing is checked before
-/// [`start`](MeshBuilder::start).
+/// Configures and starts a [`Mesh`].
+///
+/// Created by [`Mesh::builder`] or [`Mesh::standalone`]. Every setting has a default, and settings
+/// are validated by [`start`](MeshBuilder::start). A standalone mesh ignores all settings except
+/// [`clock`](MeshBuilder::clock).
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
+/// let mesh = weft::Mesh::builder("shop")
+///     .name("web-1")
+///     .bind("0.0.0.0:7946".parse()?)
+///     .seeds(["10.0.0.1:7946", "10.0.0.2:7946"])
+///     .key(key)
+///     .start()
+///     .await?;
+/// mesh.ready().await;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct MeshBuilder {
     cluster: String,
@@ -100,88 +119,125 @@ impl MeshBuilder {
         }
     }
 
-    /// This peer's stable name, unique in the cluster, the same across restarts. When another live
-    /// process has it, the older of the two goes on under this name with `~` and a number, and
-    /// [`Mesh::status`] of both warns. Default: the host's name and a random number, which is not stable.
+    /// Sets this peer's name, which should be unique in the cluster and stable across restarts.
+    ///
+    /// The name must be 1 to 64 printable ASCII characters without spaces. It defaults to the host
+    /// name plus a random number, which changes on every start.
+    ///
+    /// If two live processes have the same name, the older one appends `~` and a number to its
+    /// name, and both report a warning in [`Mesh::status`].
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// The address to bind. Port 0 takes any free one. Default: `127.0.0.1:7946`.
+    /// Sets the UDP address to bind. Defaults to `127.0.0.1:7946`.
+    ///
+    /// Port 0 selects a free port. A non-loopback address requires a [`key`](Self::key) or
+    /// [`insecure`](Self::insecure).
     #[must_use]
     pub const fn bind(mut self, addr: SocketAddr) -> Self {
         self.bind = addr;
         self
     }
 
-    /// The address others reach this peer at, where that differs from the one bound. Port 0 stands
-    /// for the bound port. Default: worked out from the interfaces.
+    /// Sets the address that other peers use to reach this one, for example behind NAT.
+    ///
+    /// Port 0 stands for the bound port. Defaults to the bound address or, if that is a wildcard,
+    /// to an address of one of the host's interfaces.
     #[must_use]
     pub const fn advertise(mut self, addr: SocketAddr) -> Self {
         self.advertise = Some(addr);
         self
     }
 
-    /// A way into the mesh: `ip:port`, `host:port` (resolved again every 30 s) or `file:PATH` (one
-    /// seed a line, read again as often). May be called many times; seeds need not be up yet.
+    /// Adds a seed: the address of a peer to contact in order to join the mesh.
+    ///
+    /// A seed has one of these forms:
+    ///
+    /// - `ip:port` or `[ipv6]:port`.
+    /// - `host:port`. All addresses of the name are used, and it is resolved again every 30 seconds.
+    /// - `file:PATH`. The file lists one seed per line and is read again every 30 seconds.
+    ///
+    /// Call this once per seed; up to 256 are used. Seeds do not have to be running yet.
+    #[doc(alias("join", "bootstrap"))]
     #[must_use]
     pub fn seed(mut self, seed: impl Into<String>) -> Self {
         self.seeds.push(seed.into());
         self
     }
 
-    /// Several seeds at once.
+    /// Adds several [seeds](Self::seed).
     #[must_use]
     pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.seeds.extend(seeds.into_iter().map(Into::into));
         self
     }
 
-    /// Finds peers by multicast, and sends to those that confirm hearing it. Where the network does
-    /// not carry it, seeds do, and [`Mesh::status`] says so. Default: off.
+    /// Enables peer discovery and record delivery by IP multicast. Disabled by default.
+    ///
+    /// Multicast is used for the peers that confirm receiving it, and unicast for the rest. If the
+    /// network does not carry multicast, discovery relies on seeds. [`Mesh::status`] shows how many
+    /// members multicast reaches.
     #[must_use]
     pub fn multicast(mut self, multicast: Multicast) -> Self {
         self.multicast = Some(multicast);
         self
     }
 
-    /// Makes the region a mesh of its own: peers of others are not met, whatever the seeds are. All peers of a region say so, or
-    /// none. What crosses between regions their gateways carry: see `Gateway`, with the feature `regions`. Default: one mesh.
+    /// Makes this peer's [region](Self::region) a separate mesh.
+    ///
+    /// The peer never joins peers of other regions, even if they are among its seeds. Gateways
+    /// forward records between regions; see `Gateway`, which requires the `regions` feature. Set
+    /// this on all peers of a region or on none. By default, all regions form one mesh.
     pub const fn separate_regions(mut self) -> Self {
         self.separate_regions = true;
         self
     }
 
-    /// Sends this peer's invalidations and writes of some keys to some regions only, where gateways carry the namespace. Call it for
-    /// each rule: the most special one that matches a key decides, and of equal ones the first. Tags, prefixes, patterns and cascades go
-    /// wherever any key of the namespace may. Leases, messages and [held](crate::Replicated) values go to all. Default: all regions.
+    /// Adds a rule that limits the regions to which this peer's changes of some keys are forwarded.
+    ///
+    /// By default, invalidations and writes go to all regions, provided that gateways forward the
+    /// namespace. Call this once per rule. The most specific rule that matches a key applies; among
+    /// equally specific rules, the first one does.
+    ///
+    /// Tag, prefix, pattern and cascading invalidations go to every region that any key of the
+    /// namespace can go to. Leases, messages and [replicated](crate::Replicated) values go to all
+    /// regions.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scopes.push(scope);
         self
     }
 
-    /// The region this peer is in. Default: none.
+    /// Sets the region that this peer is in, a name of up to 27 bytes. Unset by default.
+    ///
+    /// The region is only a label unless [`separate_regions`](Self::separate_regions) is set.
     #[must_use]
     pub fn region(mut self, region: impl Into<String>) -> Self {
         self.region = region.into();
         self
     }
 
-    /// The zone this peer is in. Default: none.
+    /// Sets the availability zone that this peer is in, a name of up to 27 bytes. Unset by default.
     #[must_use]
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = zone.into();
         self
     }
 
-    /// A key of the mesh: packets are encrypted and authenticated, and only peers that have it get
-    /// in. May be called up to four times: packets are closed with the first key, and all are
-    /// accepted, so that keys can change one peer at a time. [`new_key`](crate::new_key) makes one, and
-    /// a [`Key`] is read from its text by `parse`; [`Mesh::add_key`] changes them in a running mesh.
-    /// Default: packets in the clear.
+    /// Adds a shared key that encrypts and authenticates mesh traffic.
+    ///
+    /// Only peers that have the key can join. By default there is no key, and packets are neither
+    /// encrypted nor authenticated.
+    ///
+    /// Call this up to four times to build a keyring. The first key encrypts outgoing packets and
+    /// all keys are accepted on incoming ones, so keys can be rotated one peer at a time. Generate
+    /// a key with [`new_key`](crate::new_key), or parse a [`Key`] from its text form. To rotate keys
+    /// without a restart, see [`Mesh::add_key`].
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -190,21 +246,27 @@ impl MeshBuilder {
     /// assert_eq!(mesh.status().keys, [key.id()]);
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "encryption")]
     #[must_use]
     pub fn key(mut self, key: Key) -> Self {
         self.keys.push(key);
         self
     }
 
-    /// Allows an address that is not loopback although there is no key. Default: refused.
+    /// Allows binding a non-loopback address without a [`key`](Self::key). Defaults to `false`.
+    ///
+    /// Anyone on the network can then read and forge invalidations.
     #[must_use]
     pub const fn insecure(mut self, insecure: bool) -> Self {
         self.insecure = insecure;
         self
     }
 
-    /// What a peer that was declared dead, and is not back, does to [`Mesh::horizon`], and so to
-    /// reads that bound how stale they may be. Default: [`HorizonPolicy::Available`].
+    /// Sets whether the [horizon](Mesh::horizon) waits for peers that have been declared down.
+    ///
+    /// This decides whether [`max_staleness`](crate::CacheBuilder::max_staleness) holds during a
+    /// partition. Defaults to [`HorizonPolicy::Available`], under which the bound covers only
+    /// reachable peers.
     #[must_use]
     pub const fn horizon_policy(mut self, policy: HorizonPolicy) -> Self {
         self.horizon.policy = match policy {
@@ -214,78 +276,110 @@ impl MeshBuilder {
         self
     }
 
-    /// How long a dead peer still counts under [`HorizonPolicy::Available`], from when it was
-    /// declared dead. Default: 5 s.
+    /// Sets how long the horizon keeps waiting for a peer after it has been declared down.
+    ///
+    /// Applies only under [`HorizonPolicy::Available`]. Defaults to 5 seconds.
     #[must_use]
     pub const fn horizon_grace(mut self, grace: Duration) -> Self {
         self.horizon.grace = grace;
         self
     }
 
-    /// Bytes of records kept to repair others with, own and foreign. A peer that was away longer
-    /// than the log reaches back flushes the parts of its caches that were touched. Default: 64 MiB;
-    /// at least 1 MiB. Batches older than an hour go in any case.
+    /// Sets the maximum size of the repair log in bytes.
+    ///
+    /// The log keeps recent records from all peers in memory, for retransmission to peers that
+    /// missed them. A peer that is disconnected for longer than the logs cover flushes the affected
+    /// parts of its caches instead. Records older than one hour are evicted regardless of size.
+    ///
+    /// Defaults to 64 MiB. Must be between 1 MiB and 64 GiB.
     #[must_use]
     pub const fn log_bytes(mut self, bytes: usize) -> Self {
         self.log_bytes = bytes;
         self
     }
 
-    /// Records that may wait to be sent before publishers wait. Default: 65,536.
+    /// Sets the capacity of the publish queue in records. Publishers wait while it is full.
+    ///
+    /// Defaults to 65,536. Must be between 16 and 16,777,216.
     #[must_use]
     pub const fn queue_capacity(mut self, records: usize) -> Self {
         self.queue_capacity = records;
         self
     }
 
-    /// Batches a watcher may be behind before it has to ask the log for them. Default: 4,096.
+    /// Sets the number of recent batches that are buffered for watchers.
+    ///
+    /// A [`Watch`](crate::Watch) that falls further behind catches up from the repair log. A
+    /// [`BatchWatch`](crate::BatchWatch) misses the batches instead. Defaults to 4,096. Must be
+    /// between 16 and 1,048,576.
     #[must_use]
     pub const fn watch_capacity(mut self, batches: usize) -> Self {
         self.watch_batches = batches;
         self
     }
 
-    /// Bytes of socket buffer to ask the system for, each way. Default: 4 MiB.
+    /// Sets the size in bytes to request for each of the socket's receive and send buffers.
+    ///
+    /// Defaults to 4 MiB. Must be between 4 KiB and 1 GiB. The operating system may grant less;
+    /// [`Mesh::status`] reports the actual sizes.
     #[must_use]
     pub const fn socket_buffer(mut self, bytes: usize) -> Self {
         self.socket_buffer = bytes;
         self
     }
 
-    /// The largest UDP payload to send, once a path is known to carry it. Default: 1,472.
+    /// Sets the maximum UDP payload size in bytes.
+    ///
+    /// Payloads above 1,200 bytes are used only once the network path is known to carry them.
+    /// Defaults to 1,472. Must be between 1,200 and 1,472.
+    #[doc(alias = "mtu")]
     #[must_use]
     pub const fn packet_bytes_max(mut self, bytes: usize) -> Self {
         self.packet_bytes_max = bytes;
         self
     }
 
-    /// Uses one plain system call for each datagram, as on systems without batched ones. Default:
-    /// whatever the system can.
+    /// Forces one plain system call per datagram, as on platforms without batched socket I/O.
+    ///
+    /// Defaults to `false`, which uses batched calls where they are available.
     #[must_use]
     pub const fn portable_io(mut self, portable: bool) -> Self {
         self.portable = portable;
         self
     }
 
-    /// A slow fact others can read about this peer, such as the address of a service.
+    /// Adds a metadata entry that other peers can read in [`Member::facts`](crate::Member::facts).
+    ///
+    /// Use it for information such as a service address. Metadata spreads by gossip and can take
+    /// tens of seconds to arrive. A key is 1 to 64 printable ASCII characters without spaces, and a
+    /// value is at most 1,024 bytes. A peer can have 256 entries, including the built-in `version`.
+    #[doc(alias = "metadata")]
     #[must_use]
     pub fn fact(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.facts.push((key.into(), value.into()));
         self
     }
 
-    /// Goes on where an earlier process was that had [saved](crate::Cache::save_to) a cache to this file: what was published
-    /// since is fetched, so that the cache can be [restored](crate::Cache::restore_from), which the peer waits for, five seconds at most,
-    /// before it joins. Once for each file. One that is not there
-    /// is left out, as at the first start, and so is one that can't be read, with a warning.
+    /// Prepares a warm restart from a snapshot that [`Cache::save_to`](crate::Cache::save_to) wrote.
+    ///
+    /// The peer fetches the records published since the snapshot was saved, so that
+    /// [`Cache::restore_from`](crate::Cache::restore_from) can skip the entries that have been
+    /// invalidated. It waits up to five seconds for the restore before it joins the mesh.
+    ///
+    /// Call this once per snapshot file. A missing file is ignored, as on a first start. An
+    /// unreadable file is ignored with a logged warning.
     #[must_use]
     pub fn resume(mut self, file: impl Into<PathBuf>) -> Self {
         self.resume.push(file.into());
         self
     }
 
-    /// Has the caches of a [mesh of one](Mesh::standalone) take `now` for the time since some moment, which must never fall: for
-    /// tests of what expires. Others take the system's, whatever this says.
+    /// Replaces the clock of a [standalone](Mesh::standalone) mesh, for testing expiry.
+    ///
+    /// `now` returns the time elapsed since an arbitrary starting point, and must never decrease. A
+    /// networked mesh ignores this setting and uses the system clock.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # use std::sync::Arc; use std::sync::atomic::{AtomicU64, Ordering::SeqCst}; use std::time::Duration;
@@ -308,11 +402,15 @@ impl MeshBuilder {
         self
     }
 
-    /// Starts the mesh: binds, and looks for others in the background.
+    /// Binds the socket and starts the peer, which then looks for other peers in the background.
+    ///
+    /// This does not wait for the peer to join. Await [`Mesh::ready`] before serving traffic.
     ///
     /// # Errors
-    /// [`StartError`]: a setting is wrong, or the system refuses. Unreachable or unresolvable seeds
-    /// are no error: they are tried for ever, and [`Mesh::status`] warns.
+    ///
+    /// Returns a [`StartError`] if a setting is invalid or an operating system call fails. Seeds
+    /// that are unreachable or do not resolve are not an error: they are retried indefinitely and
+    /// reported as warnings in [`Mesh::status`].
     pub async fn start(self) -> Result<Mesh, StartError> {
         let cluster = ClusterName::new(&self.cluster)?;
         let hasher = cluster.key_hasher();
@@ -326,7 +424,7 @@ impl MeshBuilder {
         let registry = Arc::new(registry);
         let (resume, errors) = coherence::marks_of(&self.resume, &hasher);
         for error in errors {
-            log::warn!("what an earlier process had is lost: {error}");
+            log::warn!("cannot resume from a cache snapshot, starting without it: {error}");
         }
         if let Some(marks) = &resume {
             registry.resumption().resume(marks.clone());

@@ -1,4 +1,4 @@
-//! Changing the keys of a running mesh.
+//! Encryption key generation and online key rotation.
 
 use weft_proto::key::{Key, KeyError, KeyId};
 use weft_proto::node::KeyRefusal;
@@ -6,51 +6,71 @@ use weft_proto::node::KeyRefusal;
 use super::Mesh;
 use crate::run::{KeyCommand, StartError, random_bytes};
 
-/// Why the keys stay as they are.
+/// An error from changing the keyring of a running peer. The keyring is left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeysError {
-    /// A key is wrong, or a live peer has not got it, or still uses it. Says which one, and who.
+    /// The change is invalid, or a live peer lacks the key or still uses it. The error names the
+    /// key and the peers concerned.
     #[error(transparent)]
     Refused(#[from] KeyRefusal),
-    /// The mesh was left.
-    #[error("the mesh was left")]
+    /// The peer has left the mesh.
+    #[error("cannot change the keyring: this peer has left the mesh")]
     Left,
 }
 
-/// A new key for [`MeshBuilder::key`](super::MeshBuilder::key), from the system's generator.
+/// Generates a random encryption key for [`MeshBuilder::key`](super::MeshBuilder::key).
 ///
 /// # Errors
-/// [`StartError::Random`] when the system has no randomness to give.
+///
+/// Returns [`StartError::Random`] if the operating system's random number generator fails.
+#[doc(alias = "generate_key")]
 pub fn new_key() -> Result<Key, StartError> {
     Ok(Key::from_bytes(random_bytes()?))
 }
 
 impl Mesh {
-    /// Accepts one more key, until this process ends, and tells the other peers. To change a
-    /// mesh's key, add the new one at every peer, then [`use`](Mesh::use_key) it at every peer,
-    /// then [`drop`](Mesh::drop_key) the old one at every peer.
+    /// Adds `key` to this peer's keyring, so that it accepts packets encrypted with that key.
+    ///
+    /// The other peers learn that this peer accepts the key; the key itself is not sent. The change
+    /// lasts until the process exits.
+    ///
+    /// To rotate a mesh's key, complete each step on every peer before starting the next:
+    ///
+    /// 1. Add the new key with `add_key`.
+    /// 2. Switch to it with [`use_key`](Mesh::use_key).
+    /// 3. Remove the old key with [`drop_key`](Mesh::drop_key).
     ///
     /// # Errors
-    /// [`KeysError`]: the mesh has no key, the ring is full, or the key is in it already.
+    ///
+    /// Returns a [`KeysError`] if the mesh is not encrypted, the keyring is full (four keys) or
+    /// already contains the key, or the peer has left the mesh.
     pub async fn add_key(&self, key: Key) -> Result<(), KeysError> {
         self.command_keys(KeyCommand::Add(key)).await
     }
 
-    /// Closes this peer's packets with another key, once every live peer has said that it accepts
-    /// it; they have two seconds for that.
+    /// Makes `id` the key that encrypts this peer's outgoing packets.
+    ///
+    /// The change is made only if every live peer confirms within two seconds that it accepts the
+    /// key. See [`add_key`](Mesh::add_key) for the rotation procedure.
     ///
     /// # Errors
-    /// [`KeysError`], which names the peers that have not.
+    ///
+    /// Returns a [`KeysError`] if the key is not in the keyring, this peer has left the mesh or
+    /// some peers did not confirm. The error names those peers.
     pub async fn use_key(&self, id: KeyId) -> Result<(), KeysError> {
         self.command_keys(KeyCommand::Use(id)).await
     }
 
-    /// No longer accepts a key, once every live peer has said that it closes its packets with
-    /// another; they have two seconds for that.
+    /// Removes the key `id` from this peer's keyring.
+    ///
+    /// The change is made only if every live peer confirms within two seconds that it encrypts with
+    /// a different key. See [`add_key`](Mesh::add_key) for the rotation procedure.
     ///
     /// # Errors
-    /// [`KeysError`], which names the peers that have not.
+    ///
+    /// Returns a [`KeysError`] if the key is unknown or in use here, this peer has left the mesh or
+    /// some peers did not confirm. The error names those peers.
     pub async fn drop_key(&self, id: KeyId) -> Result<(), KeysError> {
         self.command_keys(KeyCommand::Drop(id)).await
     }

@@ -1,4 +1,4 @@
-//! The public handle: one mesh in this process.
+//! The [`Mesh`] handle, which is the entry point to the library.
 
 mod builder;
 mod keys;
@@ -41,14 +41,26 @@ use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 use weft_cache::BootTime;
 use weft_cache::sync::woken;
 
-/// A mesh this process takes part in. Cloning gives another handle to the same one; several meshes
-/// can live in one process.
+/// A handle to this process's membership in a mesh.
 ///
-/// The mesh is left when [`leave`](Mesh::leave) is called, or in the background when the last
-/// handle is dropped. Caches outlive it: they go on serving, but writes to them are refused.
+/// A mesh is a group of processes, called peers, that keep their caches coherent by exchanging
+/// invalidations. Start a peer with [`Mesh::builder`], or use [`Mesh::standalone`] for caches
+/// without a network. Cloning is cheap and returns another handle to the same peer. One process can
+/// take part in several meshes.
 ///
-/// What there is to log goes to `tracing`, on a thread for nothing else, `weft-tracing`. So a subscriber
-/// may take its time, or panic; what it misses for that is counted in [`metrics`](Mesh::metrics).
+/// # Shutdown
+///
+/// Keep a `Mesh` alive for as long as its caches are in use. The peer leaves the mesh when
+/// [`leave`](Mesh::leave) is called, or in the background when the last handle is dropped. Its
+/// caches then reject writes and receive no invalidations, so they can serve stale values.
+///
+/// # Logging
+///
+/// Log events go to `tracing` from a dedicated thread, `weft-tracing`, so a slow or panicking
+/// subscriber cannot stall the mesh. Events lost that way are counted in
+/// [`metrics`](Mesh::metrics).
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -58,6 +70,7 @@ use weft_cache::sync::woken;
 /// assert_eq!(users.get("user:1").as_deref(), Some("Ada"));
 /// # Ok(()) }
 /// ```
+#[doc(alias("cluster", "node"))]
 #[derive(Clone, Debug)]
 pub struct Mesh {
     inner: Arc<Inner>,
@@ -77,36 +90,46 @@ struct Inner {
     operations: Mutex<OperationStats>,
 }
 
-/// Nanoseconds on the system's monotonic clock, the one that
-/// [`applied_at`](crate::AppliedBatch::applied_at) is read from. On Linux all processes of a host share it.
+/// Returns the current time on the system's monotonic clock, in nanoseconds.
+///
+/// This is the clock of [`AppliedBatch::applied_at`](crate::AppliedBatch::applied_at). On Linux,
+/// readings from different processes on one host are comparable.
 #[must_use]
 pub fn monotonic_nanos() -> u64 {
     crate::net::monotonic_nanos()
 }
 
-/// How leaving went.
+/// The outcome of [`Mesh::leave`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveReport {
-    /// Whether a peer confirmed everything this one issued. False also when there was no peer to.
+    /// Whether another peer acknowledged every record that this peer published. Also `false` if
+    /// there was no other peer.
     pub confirmed: bool,
-    /// Writes that had not ended, so that no other peer hears of them. Leaving waits half a second for
-    /// these; end them before.
+    /// The number of writes still in flight, whose invalidations will never reach other peers.
+    /// `leave` waits only half a second for such writes, so finish them before leaving.
     pub writes_under_way: usize,
-    /// How long it took.
+    /// How long leaving took.
     pub waited: Duration,
 }
 
 impl Mesh {
-    /// Sets up a mesh whose caches agree eventually: an invalidation is sent at once, and repaired
-    /// until it has reached everyone; where nobody has it any more, caches are flushed. Names of 1
-    /// to 64 printable characters keep meshes apart.
+    /// Returns a builder for a peer of the mesh named `cluster`.
+    ///
+    /// Caches in the mesh are eventually consistent. An invalidation is sent immediately and, if
+    /// lost, is recovered from any peer that has it. If no peer has it any more, the entries that
+    /// it could have affected are flushed. See `docs/consistency.md` for the guarantees.
+    ///
+    /// Only peers with the same cluster name form a mesh. The name must be 1 to 64 printable ASCII
+    /// characters without spaces; [`MeshBuilder::start`] checks it.
     pub fn builder(cluster: impl Into<String>) -> MeshBuilder {
         MeshBuilder::new(cluster.into(), false)
     }
 
-    /// Sets up caches without any network: for one process, and for tests. The same code runs
-    /// unchanged against a mesh later.
+    /// Returns a builder for a standalone mesh, which has one peer and uses no network.
+    ///
+    /// Use it in tests and single-process programs. Code written against a standalone mesh runs
+    /// unchanged on a networked one. Watchers of a standalone mesh receive no events.
     pub fn standalone(cluster: impl Into<String>) -> MeshBuilder {
         MeshBuilder::new(cluster.into(), true)
     }
@@ -137,10 +160,16 @@ impl Mesh {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The cache of a namespace, with default settings. Calling it again gives the same cache.
+    /// Returns the cache for `namespace`, creating it with default settings if necessary.
+    ///
+    /// A namespace is a named cache. Invalidations apply to the namespace of the same name on every
+    /// peer. Repeated calls return handles to the same cache. Use
+    /// [`cache_builder`](Self::cache_builder) to set a capacity or a time to live.
     ///
     /// # Errors
-    /// [`CacheError`]: the name is not valid, or the namespace holds values of another type.
+    ///
+    /// Returns a [`CacheError`] if the name is invalid or the namespace is already in use with a
+    /// different value type.
     pub fn cache<V>(&self, namespace: &str) -> Result<Cache<V>, CacheError>
     where
         V: Clone + Send + Sync + 'static,
@@ -148,7 +177,7 @@ impl Mesh {
         self.cache_builder(namespace).build()
     }
 
-    /// Sets up the cache of a namespace.
+    /// Returns a builder that configures the cache for `namespace`.
     pub fn cache_builder<V>(&self, namespace: &str) -> CacheBuilder<V>
     where
         V: Clone + Send + Sync + 'static,
@@ -157,8 +186,10 @@ impl Mesh {
         CacheBuilder::new(namespace, Arc::clone(registry), publisher.clone())
     }
 
-    /// Sets up a namespace whose values the mesh itself holds, with no store behind it: see
-    /// [`Replicated`](crate::Replicated). All peers write them with the same codec.
+    /// Returns a builder for a [replicated](crate::Replicated) namespace.
+    ///
+    /// Every peer that opens the namespace keeps a full in-memory replica, and there is no backing
+    /// store. All peers must use the same `codec`.
     pub fn replicated<V>(&self, namespace: &str, codec: impl Codec<V>) -> ReplicatedBuilder<V>
     where
         V: Clone + Send + Sync + 'static,
@@ -168,8 +199,10 @@ impl Mesh {
         ReplicatedBuilder::new(namespace, Arc::new(codec), registry, publisher)
     }
 
-    /// Invalidates a key everywhere, also where this process has no cache of the namespace. Nothing
-    /// happens until it is awaited, or ended otherwise: see [`Invalidate`].
+    /// Invalidates `key` in `namespace` on every peer.
+    ///
+    /// This process does not need a cache for the namespace. Await the returned [`Invalidate`] to
+    /// wait for queue capacity and see errors, or use its methods to set options first.
     pub fn invalidate<'a, K: AsRef<[u8]>>(
         &'a self,
         namespace: &'a str,
@@ -178,7 +211,7 @@ impl Mesh {
         Invalidate::key(self.target(namespace), key)
     }
 
-    /// As [`invalidate`](Mesh::invalidate), for several keys.
+    /// Invalidates several keys in `namespace` on every peer. See [`invalidate`](Mesh::invalidate).
     pub fn invalidate_keys<'a, K: AsRef<[u8]>>(
         &'a self,
         namespace: &'a str,
@@ -187,12 +220,14 @@ impl Mesh {
         Invalidate::keys(self.target(namespace), keys.into_iter().collect())
     }
 
-    /// As [`invalidate`](Mesh::invalidate), for every value of the namespace.
+    /// Invalidates all of `namespace` on every peer. See [`invalidate`](Mesh::invalidate).
     pub fn invalidate_all<'a>(&'a self, namespace: &'a str) -> Invalidate<'a> {
         Invalidate::all(self.target(namespace))
     }
 
-    /// As [`Cache::invalidate_tag`], of a namespace that this process need not have a cache of.
+    /// Invalidates the entries in `namespace` that have `tag`, on every peer.
+    ///
+    /// Like [`Cache::invalidate_tag`], but does not need a local cache for the namespace.
     pub fn invalidate_tag<'a, K: AsRef<[u8]>>(
         &'a self,
         namespace: &'a str,
@@ -201,7 +236,9 @@ impl Mesh {
         Invalidate::tag(self.target(namespace), tag)
     }
 
-    /// As [`Cache::invalidate_prefix`], of a namespace that this process need not have a cache of.
+    /// Invalidates the keys in `namespace` that start with `prefix`, on every peer.
+    ///
+    /// Like [`Cache::invalidate_prefix`], but does not need a local cache for the namespace.
     pub fn invalidate_prefix<'a, K: AsRef<[u8]>>(
         &'a self,
         namespace: &'a str,
@@ -210,7 +247,9 @@ impl Mesh {
         Invalidate::prefix(self.target(namespace), prefix)
     }
 
-    /// As [`Cache::invalidate_pattern`], of a namespace that this process need not have a cache of.
+    /// Invalidates the keys in `namespace` that match `pattern`, on every peer.
+    ///
+    /// Like [`Cache::invalidate_pattern`], but does not need a local cache for the namespace.
     pub fn invalidate_pattern<'a, K: AsRef<[u8]>>(
         &'a self,
         namespace: &'a str,
@@ -219,12 +258,15 @@ impl Mesh {
         Invalidate::pattern(self.target(namespace), pattern)
     }
 
-    /// As [`Cache::lease`], of a namespace that this process need not have a cache of.
+    /// Returns a handle to the lease called `name` in `namespace`.
+    ///
+    /// Like [`Cache::lease`], but does not need a local cache for the namespace.
     pub fn lease<'a>(&'a self, namespace: &'a str, name: impl AsRef<[u8]>) -> Lease<'a> {
         Lease::new(self.target(namespace), name.as_ref())
     }
 
-    /// The [scope](MeshBuilder::scope) that decides to which regions changes of a key go, if there is one.
+    /// Returns the [scope](MeshBuilder::scope) that selects the regions to which changes of `key`
+    /// are forwarded, or `None` if no scope matches.
     #[must_use]
     pub fn scope_of(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<&Scope> {
         self.inner.registry.scopes.of(namespace, key.as_ref())
@@ -235,28 +277,36 @@ impl Mesh {
         Target { publisher, registry, space: Named::Name(namespace) }
     }
 
-    /// The mesh's name: the cluster's, and after a space the region's where [regions are separate](MeshBuilder::separate_regions).
+    /// Returns the name of the mesh.
+    ///
+    /// This is the cluster name. With [`separate_regions`](MeshBuilder::separate_regions), it is
+    /// followed by a space and the region name.
     #[must_use]
     pub fn cluster(&self) -> &str {
         self.inner.cluster.as_str()
     }
 
-    /// The name this peer was started with. [`Status::name`] is the one it has: another, when a younger
-    /// process has this one.
+    /// Returns the name that this peer was started with.
+    ///
+    /// After a name conflict, the peer's current name in [`Status::name`] differs from this one.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.inner.name
     }
 
-    /// Every member known, this peer included, by name. Members that come and go show at once, the
-    /// rest within a second.
+    /// Returns all known members, including this peer, sorted by name.
+    ///
+    /// Joins and departures appear immediately; other details can be up to a second old. The list
+    /// is empty in a standalone mesh.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         self.view().map_or_else(Vec::new, |view| view.members.clone())
     }
 
-    /// One screen about this peer. Fresh to within a second, and to within 50 ms for callers that
-    /// look that often; see [`refresh`](Mesh::refresh).
+    /// Returns a snapshot of this peer's state, including any warnings.
+    ///
+    /// The snapshot can be up to a second old, or up to 50 ms old if it is polled at least that
+    /// often. Call [`refresh`](Mesh::refresh) first for a current one.
     #[must_use]
     pub fn status(&self) -> Status {
         self.inner.registry.look_after_threads();
@@ -273,15 +323,19 @@ impl Mesh {
         Status { running, joined, horizon: self.horizon(), warnings, ..status }
     }
 
-    /// Whether the mesh's loop runs; in a standalone mesh there is none that could end. Costs nothing,
-    /// unlike a [`status`](Mesh::status).
+    /// Returns `false` once the peer has left the mesh or its event loop has failed.
+    ///
+    /// Always `true` in a standalone mesh. This is much cheaper than [`status`](Mesh::status).
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.inner.running.as_ref().is_some_and(Running::is_stopped)
     }
 
-    /// Counters and gauges. Fresh to within a second, and to within 50 ms for callers that look
-    /// that often; see [`refresh`](Mesh::refresh). Those of caches are read at the call.
+    /// Returns a snapshot of this peer's metrics.
+    ///
+    /// Cache statistics are read during the call. Network metrics can be up to a second old, or up
+    /// to 50 ms old if they are polled at least that often. Call [`refresh`](Mesh::refresh) first
+    /// for current ones.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.inner.registry.look_after_threads();
@@ -328,8 +382,12 @@ impl Mesh {
         self.inner.registry.held().into_iter().map(figures).collect()
     }
 
-    /// How fresh the caches of this process provably are, measured at the call. Needs no clocks that
-    /// agree: each peer reckons with its own alone.
+    /// Returns the horizon, a freshness watermark that bounds how stale this peer's caches are.
+    ///
+    /// This peer has applied every record that members issued before the horizon. Its age is
+    /// measured during the call, on the local clock; the peers' clocks need not be synchronised.
+    /// See `docs/consistency.md` for the limits of the guarantee.
+    #[doc(alias("watermark", "staleness"))]
     #[must_use]
     pub fn horizon(&self) -> HorizonStatus {
         let proven = self.inner.registry.horizon().proven();
@@ -337,51 +395,67 @@ impl Mesh {
         HorizonStatus { age, ..self.view().map(|view| view.horizon.clone()).unwrap_or_default() }
     }
 
-    /// A token for everything that was published through this mesh in this process before: a reader
-    /// that shows it to [`Cache::get_at_least`] on any peer does not see the time before it.
+    /// Returns a consistency token that covers everything this peer has published so far.
+    ///
+    /// Pass the token to [`Cache::get_at_least`] on any peer for read-your-writes consistency: that
+    /// read never returns a value that one of the covered writes invalidated.
     ///
     /// # Errors
-    /// [`PublishError::Closed`] when the mesh was left, [`PublishError::Backpressure`] when too many
-    /// ask at once.
+    ///
+    /// Returns [`PublishError::Closed`] if the peer has left the mesh, or
+    /// [`PublishError::Backpressure`] if too many token requests are pending.
     pub async fn token(&self) -> Result<ConsistencyToken, PublishError> {
         self.inner.registry.token_requests().issue().await
     }
 
-    /// Waits until so many other peers have applied everything that was published through this mesh in this
-    /// process before: after a write, say. See [`Acked`]; an invalidation alone is quicker with
-    /// [`Invalidate::acked`].
+    /// Waits until `peers` other peers have applied everything this peer has published so far.
+    ///
+    /// Use it after a write, for example. For a single invalidation, [`Invalidate::acked`] is
+    /// faster. See [`Acked`] for the timeout and errors.
     pub fn acked(&self, peers: usize) -> Acked<'static> {
         Acked::new(&self.inner.registry, Some(peers))
     }
 
-    /// As [`acked`](Self::acked), by every live member.
+    /// Waits until every live member has applied everything this peer has published so far.
+    ///
+    /// See [`acked`](Self::acked).
     pub fn acked_by_all(&self) -> Acked<'static> {
         Acked::new(&self.inner.registry, None)
     }
 
-    /// Who has applied a record of this peer by now, and which live members have not: `boot` and `seq` as
-    /// [`Acks`] has them, also that of an [`AckError::Unconfirmed`].
+    /// Returns the peers that have applied one of this peer's records, and the live members that
+    /// have not.
+    ///
+    /// `boot` and `seq` identify the record by generation and sequence number. Take them from an
+    /// [`Acks`], which [`AckError::Unconfirmed`] also contains.
     ///
     /// # Errors
-    /// [`AckError::Interrupted`] when this peer left the mesh, or the record is of an earlier life of it;
-    /// [`AckError::TooMany`].
+    ///
+    /// Returns [`AckError::Interrupted`] if this peer has left the mesh or the record belongs to an
+    /// earlier generation of it, or [`AckError::TooMany`] if too many requests are pending.
     pub async fn acks(&self, boot: u64, seq: u64) -> Result<(Acks, Vec<Missing>), AckError> {
         acks_of(self.inner.registry.token_requests(), boot, seq).await
     }
 
-    /// Follows acknowledgements that don't come in time, and those that come later.
+    /// Subscribes to events for acknowledgements that time out and for those that arrive late.
     #[must_use]
     pub fn ack_events(&self) -> AckEvents {
         self.inner.registry.token_requests().ack_log().events()
     }
 
-    /// Says that a peer is gone for good: what is known of its records is all there will be, and
-    /// [`horizon`](Mesh::horizon) no longer waits for it. The other peers hear of it from this one.
-    /// Should it come back after all, its records are applied as ever. Returns how many streams that
-    /// were: none if the peer is live or not known, has left, or was forgotten before.
+    /// Declares that `peer` is permanently gone, so that the [horizon](Mesh::horizon) stops waiting
+    /// for it.
+    ///
+    /// The peer's streams end at their last known records, and the other members are informed. If
+    /// the peer does return, its records are applied as usual, but the staleness bound does not
+    /// cover it until it has caught up.
+    ///
+    /// Returns the number of streams that were ended. This is zero if the peer is live or unknown,
+    /// left gracefully or was already forgotten.
     ///
     /// # Errors
-    /// [`InvalidName`] when no peer can have that name.
+    ///
+    /// Returns [`InvalidName`] if `peer` is not a valid peer name.
     pub async fn forget(&self, peer: &str) -> Result<usize, InvalidName> {
         let peer = PeerName::new(peer)?;
         match &self.inner.running {
@@ -390,14 +464,15 @@ impl Mesh {
         }
     }
 
-    /// Waits until members, status and metrics show everything that happened before this call.
+    /// Waits until [`members`](Self::members), [`status`](Self::status) and
+    /// [`metrics`](Self::metrics) reflect everything that happened before this call.
     pub async fn refresh(&self) {
         if let Some(running) = &self.inner.running {
             running.refresh().await;
         }
     }
 
-    /// As [`refresh`](Self::refresh), unless what they show is younger than `age` already.
+    /// Calls [`refresh`](Self::refresh), unless the current snapshot is more recent than `age`.
     pub async fn refresh_older(&self, age: Duration) {
         let shown = self.inner.running.as_ref().map(|running| running.shared.view.load().made_at);
         let younger = |at| Duration::from_nanos(monotonic_nanos().saturating_sub(at)) < age;
@@ -406,9 +481,13 @@ impl Mesh {
         }
     }
 
-    /// Waits until `done` says yes to a status of this peer, and returns that status. It is asked at
-    /// once and then at each change, 20 times a second at most. `None` if the mesh is left before; in a
-    /// standalone mesh nothing changes, so that is said at once.
+    /// Waits until this peer's status satisfies the predicate `done`, and returns that status.
+    ///
+    /// The predicate is called immediately and then on each change, at most 20 times a second.
+    /// Returns `None` if the peer leaves the mesh first. The status of a standalone mesh never
+    /// changes, so there it returns `None` immediately if the predicate is not satisfied.
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// # async fn example(mesh: weft::Mesh) {
@@ -430,7 +509,9 @@ impl Mesh {
         }
     }
 
-    /// Waits until the mesh's loop has ended, however it ends; in a standalone mesh for ever.
+    /// Waits until the event loop stops, because the peer has left or the loop has failed.
+    ///
+    /// Never completes in a standalone mesh.
     pub async fn closed(&self) {
         match &self.inner.running {
             Some(running) => running.ended().await,
@@ -438,7 +519,7 @@ impl Mesh {
         }
     }
 
-    /// Has the loop panic, and waits for its end: for tests of what stands on a mesh.
+    /// Makes the event loop panic and waits for it to stop. For testing failure handling.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub async fn fail(&self) {
@@ -476,9 +557,11 @@ impl Mesh {
         }
     }
 
-    /// Publishes some bytes under a key, for those who [`watch`](Self::watch) it on any peer, this one
-    /// included. No cache holds them, and none drops anything for them. Nothing happens until it is awaited, or
-    /// ended otherwise: see [`Message`].
+    /// Publishes `message` under `key` to [watchers](Self::watch) on every peer, including this one.
+    ///
+    /// A message is not cached and does not invalidate anything. It is sent when the returned
+    /// [`Message`] is awaited, or completed with [`try_now`](Message::try_now) or
+    /// [`blocking`](Message::blocking). Key and message together are limited to 65,534 bytes.
     pub fn publish(
         &self,
         namespace: &str,
@@ -489,14 +572,20 @@ impl Mesh {
         Message::new(publisher, registry, namespace, key.as_ref(), message.as_ref())
     }
 
-    /// Follows what is applied and issued here: everything from the moment on at which this returns, or what
-    /// [another watcher](WatchFilter::after) was not told. In a standalone mesh nothing ever is.
+    /// Subscribes to the invalidations, writes and messages that this peer applies or publishes.
+    ///
+    /// The [`Watch`] delivers records that match `filter`, starting when this call returns, or from
+    /// a cursor if the filter has [one](WatchFilter::after). In a standalone mesh it delivers
+    /// nothing. See `docs/guide/watching.md`.
+    #[doc(alias = "subscribe")]
     pub async fn watch(&self, filter: WatchFilter) -> Watch {
         Watch::begin(self.watchers().cloned(), filter, &self.inner.hasher).await
     }
 
-    /// As [`watch`](Self::watch), from this call on: everything, batch by batch, in the order in which it is
-    /// applied.
+    /// Subscribes to all records from now on, as unfiltered batches in the order they are applied.
+    ///
+    /// This is cheaper than [`watch`](Self::watch) at high rates, but does not restore sequence
+    /// order or recover batches that a slow reader missed. See [`BatchWatch`].
     #[must_use]
     pub fn watch_batches(&self) -> BatchWatch {
         BatchWatch::new(self.watchers().cloned())
@@ -508,11 +597,16 @@ impl Mesh {
         running.map(|running| &running.shared.watchers)
     }
 
-    /// Leaves the mesh: sends what was published, waits up to two seconds until a peer has
-    /// confirmed it, says goodbye and stops; then its port is free. It takes three seconds at most, also
-    /// where the first records still wait until the members know their stream. Further writes are refused, reads go on,
-    /// and so do fills: but nothing tells these caches any more what others write. A program that
-    /// goes on reading needs `max_staleness`.
+    /// Leaves the mesh gracefully and releases the UDP port.
+    ///
+    /// The peer sends its queued records, waits up to two seconds for another peer to acknowledge
+    /// them, announces its departure and stops. The call takes at most three seconds, even if the
+    /// peer's first records are still waiting for the members to learn of its stream.
+    ///
+    /// Afterwards, writes are rejected and the caches receive no invalidations, so their entries
+    /// can become stale. A program that keeps reading should set
+    /// [`max_staleness`](CacheBuilder::max_staleness).
+    #[doc(alias("shutdown", "close"))]
     pub async fn leave(&self) -> LeaveReport {
         let begun = Instant::now();
         self.inner.readiness.begin_leaving();

@@ -1,10 +1,10 @@
-//! Should this peer get traffic?
+//! Readiness checks, which decide whether this peer should receive application traffic.
 //!
-//! `joined` and `caught-up` stay open once another peer was met, since a peer that lost sight of
-//! the others still serves what it has. A peer that takes itself for the first one is ready too, or a
-//! new fleet would never be; for a minute it is so only while nothing tells of others. `reached` is
-//! closed while the records of a live peer can't get here, neither from it nor through others.
-//! `staying` becomes false when the peer begins to leave, and when its loop has failed.
+//! `joined` and `caught-up` latch once another peer has been contacted, because a peer that later
+//! loses contact can still serve its caches. A peer that assumes it is the first member is ready
+//! too, or a new deployment could never start; for its first minute, evidence of other peers
+//! revokes that. `reached` fails while a live peer's records cannot arrive, directly or through
+//! others. `staying` fails once the peer starts to leave or its event loop fails.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,15 +19,16 @@ const STARVED_AFTER: Duration = Duration::from_secs(5);
 /// heard nothing of the kind for so long is the first one for good.
 const SURELY_FIRST_MS: u64 = 60_000;
 
-/// One condition of readiness.
+/// The result of one readiness check, returned by [`Mesh::gates`].
+#[doc(alias = "readiness")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gate {
-    /// `joined`, `caught-up`, `reached` or `staying`.
+    /// The name of the check: `joined`, `caught-up`, `reached` or `staying`.
     pub name: &'static str,
-    /// Whether it holds.
+    /// Whether the check passes.
     pub open: bool,
-    /// Why it does not.
+    /// Why the check fails, or `None` if it passes.
     pub reason: Option<String>,
 }
 
@@ -48,21 +49,38 @@ pub(super) struct Readiness {
 }
 
 impl Mesh {
-    /// What has to hold before this peer gets traffic, and whether it does: it has joined, has caught
-    /// up, is reached by the others' records, and stays.
+    /// Returns the results of the readiness checks, for use in a health endpoint.
+    ///
+    /// The peer should receive traffic when all of them pass:
+    ///
+    /// | Check | Passes when |
+    /// | --- | --- |
+    /// | `joined` | The peer has contacted another, expects none or assumes it is the first. |
+    /// | `caught-up` | It has applied the known records of all live members at least once. |
+    /// | `reached` | The records of every live member can reach it, directly or through others. |
+    /// | `staying` | It is not leaving and its event loop is running. |
+    ///
+    /// Once another peer has been contacted, `joined` and `caught-up` do not fail again after they
+    /// have passed. A partition therefore does not make a peer unready.
+    #[doc(alias = "health")]
     #[must_use]
     pub fn gates(&self) -> Vec<Gate> {
         self.gates_of(&self.status())
     }
 
-    /// Waits until all [`gates`](Self::gates) are open: from then on a cache is as fresh as it ever is.
-    /// False when the mesh was left, or its loop ended, before that. A peer that was given seeds and meets
-    /// nobody takes itself for the first one after ten seconds.
+    /// Waits until all [readiness checks](Self::gates) pass. Call it before serving traffic.
+    ///
+    /// Returns `true` once the peer is ready, or `false` if it leaves the mesh or its event loop
+    /// stops first. A peer that has seeds but reaches no other peer assumes after ten seconds that
+    /// it is the first member, and becomes ready alone. To require a minimum number of members, use
+    /// [`wait_for`](Self::wait_for).
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let mesh = weft::Mesh::builder("shop").seed("10.0.0.1:7946").start().await?;
-    /// assert!(mesh.ready().await, "it was left meanwhile");
+    /// assert!(mesh.ready().await, "the mesh stopped before it was ready");
     /// # Ok(()) }
     /// ```
     pub async fn ready(&self) -> bool {
@@ -107,16 +125,22 @@ impl Readiness {
         // Where others pass them on, something is missing now and then, and never for long.
         let fresh = status.horizon.age.is_some_and(|age| age < STARVED_AFTER);
         let reached = unheard.is_empty() || missing == 0 || fresh;
-        let blocked = format!("records of {} can't get here: see the warnings", unheard.join(", "));
+        let blocked = format!(
+            "records from {} cannot reach this peer; see the status warnings",
+            unheard.join(", ")
+        );
         let staying = status.running && !self.leaving.load(Ordering::Relaxed);
-        let going =
-            if status.running { "the peer is leaving" } else { "the mesh's loop has ended" };
+        let going = if status.running {
+            "the peer is leaving"
+        } else {
+            "the mesh's event loop has stopped"
+        };
         let behind = if joined && heads_known {
             format!("{missing} records missing")
         } else {
-            "not known yet what the other peers have".to_owned()
+            "waiting to learn which records the other peers have".to_owned()
         };
-        let not_joined = status.shut_out.as_deref().unwrap_or("no other peer has answered yet");
+        let not_joined = status.shut_out.as_deref().unwrap_or("no other peer has responded yet");
         vec![
             Gate::new("joined", joined, not_joined),
             Gate::new("caught-up", caught_up, &behind),

@@ -1,8 +1,8 @@
-//! The buffers a port receives into.
+//! Reusable receive buffers.
 //!
-//! One arena serves any number of ports, one after the other: each receive call overwrites it, and
-//! the datagrams are read in place until the next call. A message is what one buffer holds: one
-//! datagram, or several of equal size that the kernel joined (GRO). The arena knows where to split.
+//! One arena serves any number of sockets in turn. Each receive call overwrites it, and datagrams
+//! are read in place until the next call. A buffer holds one datagram, or several of equal size
+//! coalesced by generic receive offload (GRO), which the arena splits again.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Opening a socket: options in, a bound socket with known buffer sizes out, or one clear line.
+//! Creates, configures and binds UDP sockets.
 
 use std::{
     io,
@@ -54,38 +54,40 @@ pub(crate) struct Buffers {
     pub(crate) send_granted: usize,
 }
 
-/// Why a port could not be opened. Nothing is left open.
+/// An error from opening or binding a UDP socket. No socket is left open.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// Another socket has the address.
+    /// The address is already in use.
     #[error("cannot bind UDP {addr}: the address is in use by another process or socket")]
     InUse {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
-    /// No interface has the address.
-    #[error("cannot bind UDP {addr}: no interface here has this address (there are: {interfaces})")]
+    /// No local interface has the address.
+    #[error(
+        "cannot bind UDP {addr}: no local interface has this address (available: {interfaces})"
+    )]
     NotAvailable {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
-        /// The interfaces there are, with their addresses.
+        /// A list of the available interfaces and their addresses.
         interfaces: String,
     },
-    /// The operating system does not permit it.
-    #[error("cannot bind UDP {addr}: permission denied (ports below 1024 need a privilege)")]
+    /// The operating system denied permission to bind the address.
+    #[error("cannot bind UDP {addr}: permission denied (ports below 1024 require privileges)")]
     Denied {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
-    /// Anything else.
+    /// Another I/O error occurred.
     #[error("cannot {step} UDP {addr}: {source}")]
     Other {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
-        /// What failed.
+        /// The operation that failed, such as `open` or `bind`.
         step: &'static str,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

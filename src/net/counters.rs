@@ -1,8 +1,7 @@
-//! What a port did, in numbers.
+//! Per-socket traffic counters.
 //!
-//! A port adds to atomics (relaxed: each is a statistic of its own, nothing is ordered by them) and
-//! hands out a plain copy. Bytes are counted twice: as UDP payload, and as they go over the wire,
-//! with the IP and UDP header of every datagram.
+//! The counters are relaxed atomics, because each is an independent statistic that orders nothing
+//! else. Bytes are counted both as UDP payload and on the wire, including IP and UDP headers.
 
 use std::{
     io,

@@ -1,6 +1,4 @@
-//! The interfaces of this host, and which of their addresses to tell others.
-//!
-//! Names for error texts, addresses to advertise, indexes to join groups on.
+//! Lists the host's network interfaces and selects the address to advertise.
 
 use std::{
     io,
@@ -49,29 +47,30 @@ impl Interface {
     }
 }
 
-/// Why there is no address to advertise.
+/// An error from determining the address to advertise to other peers.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdvertiseError {
-    /// The one that was given stands for all addresses of a host.
-    #[error("the advertised address must be one that others can reach, not an unspecified one")]
+    /// The configured address is a wildcard, such as `0.0.0.0` or `[::]`.
+    #[error("cannot advertise an unspecified address; set one that other peers can reach")]
     Unspecified,
-    /// No interface has an address of the family.
+    /// No interface has an address of the same IP version as the bound address.
     #[error(
-        "no address to advertise for {bind}: no interface has one of its family (there are: {interfaces})"
+        "no address to advertise for {bind}: no interface has an address of that IP version \
+         (available: {interfaces})"
     )]
     NoAddress {
-        /// The address bound.
+        /// The bound address.
         bind: SocketAddr,
-        /// The interfaces there are.
+        /// A list of the available interfaces and their addresses.
         interfaces: String,
     },
-    /// The operating system did not tell its interfaces.
+    /// The network interfaces could not be listed.
     #[error("no address to advertise for {bind}: cannot list the interfaces: {source}")]
     List {
-        /// The address bound.
+        /// The bound address.
         bind: SocketAddr,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

@@ -1,12 +1,10 @@
-//! UDP for the mesh: one unicast port, one multicast port, batched system calls.
+//! The UDP transport: a unicast socket, a multicast socket and batched system calls.
 //!
-//! In: destinations and runs of equal-sized datagrams. Out: received datagrams with their senders,
-//! reports of what was sent, counters. Everything here is bytes and addresses: what a datagram
-//! means, who may send one and what to do about a lost one is decided elsewhere. Nothing here
-//! allocates per packet, and all of it is meant for one thread that owns the sockets.
+//! This layer handles only bytes and addresses; parsing, authentication and loss recovery happen
+//! above it. It does not allocate per packet and is designed for one thread that owns the sockets.
 //!
-//! Two paths do the same work: the native one (`recvmmsg`, `sendmmsg`, segmentation offload; Linux)
-//! and the portable one (one system call per datagram). Both run on Linux, so both are tested there.
+//! There are two I/O paths: a native one for Linux (`recvmmsg`, `sendmmsg`, segmentation offload)
+//! and a portable one with one system call per datagram. Both run on Linux and are tested there.
 
 mod arena;
 mod bind;

@@ -1,11 +1,10 @@
-//! A multicast group: joining it, again where interfaces change, and receiving what is sent to it.
+//! Multicast group membership and reception, including rejoining when interfaces change.
 //!
-//! In: a group and the names of interfaces. Out: datagrams, and a [`MulticastGroup`] that tells a
-//! [`UdpPort`] where to send. Whether anybody hears what is sent is for the layers above to find
-//! out: a join that succeeds proves nothing about the network.
+//! A [`MulticastGroup`] tells a [`UdpPort`] where to send. A successful join does not prove that
+//! the network carries multicast; the protocol layer verifies that per peer.
 //!
-//! The group's port belongs to the group. It must differ from the port of a [`UdpPort`] bound to
-//! every address on the same host, which would take it whole.
+//! The group's port must differ from that of any [`UdpPort`] bound to a wildcard address on the
+//! same host, because that socket would claim the port for all addresses.
 
 use std::{
     io,
@@ -23,50 +22,50 @@ use super::{
 };
 use crate::log;
 
-/// Why a group could not be joined. Nothing is left joined; unicast is not affected.
+/// An error from joining a multicast group. The group is not joined, and unicast is unaffected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MulticastError {
-    /// The address is not a group's.
+    /// The address is not a multicast address, or its port is 0.
     #[error("{group} is not a multicast address (239.0.0.0/8 and ff15::/16 are for private use)")]
     NotAGroup {
-        /// The address given.
+        /// The rejected address.
         group: SocketAddr,
     },
-    /// No interface has the name or address given.
-    #[error("cannot join {group}: no interface {name:?} here (there are: {interfaces})")]
+    /// No interface has the given name or address.
+    #[error("cannot join {group}: interface {name:?} not found (available: {interfaces})")]
     UnknownInterface {
-        /// The group asked for.
+        /// The requested group.
         group: SocketAddr,
-        /// What was given.
+        /// The interface name or address that was not found.
         name: String,
-        /// The interfaces there are.
+        /// A list of the available interfaces and their addresses.
         interfaces: String,
     },
-    /// The operating system did not tell its interfaces.
+    /// The network interfaces could not be listed.
     #[error("cannot join {group}: cannot list the interfaces: {source}")]
     List {
-        /// The group asked for.
+        /// The requested group.
         group: SocketAddr,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The socket could not be opened.
+    /// The multicast socket could not be opened.
     #[error("cannot join {group}: {source}")]
     Bind {
-        /// The group asked for.
+        /// The requested group.
         group: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         source: BindError,
     },
-    /// The operating system refused to join.
+    /// The operating system refused to join the group on an interface.
     #[error("cannot join {group} on interface {interface}: {source}")]
     Join {
-        /// The group asked for.
+        /// The requested group.
         group: SocketAddr,
-        /// The interface it was to be joined on.
+        /// The name of the interface.
         interface: String,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

@@ -1,11 +1,10 @@
-//! Sending: one run of equal-sized datagrams to many destinations.
+//! Batched fan-out of equal-sized datagrams to many destinations or to a multicast group.
 //!
-//! In: destinations (or a group with its interfaces), bytes, the size of a datagram. Out: a
-//! [`SendReport`]. A destination the kernel refuses is counted and passed over, it never stops the
-//! others. A run is cut into messages, one per destination where the kernel splits them (GSO), else
-//! one per datagram; as many messages as fit go into one system call. When the send buffer is full
-//! the run stops there: [`UdpPort::send_fan_all`] waits a bounded time, the rest leave it to the
-//! caller.
+//! With generic segmentation offload (GSO) a run of datagrams takes one message per destination,
+//! and otherwise one per datagram. Each system call sends as many messages as fit. A destination
+//! that the kernel rejects is counted in the [`SendReport`] and skipped. When the send buffer is
+//! full, [`UdpPort::send_fan_all`] waits for a bounded time; the other methods stop and leave the
+//! rest to the caller.
 
 use std::{
     io,
@@ -133,7 +132,7 @@ impl UdpPort {
                     if is_suspect {
                         self.may_split.store(false, Relaxed);
                         let local = self.local;
-                        log::info!(%local, "the kernel does not split datagrams here");
+                        log::info!(%local, "UDP segmentation offload is unavailable; sending without it");
                     }
                     self.tally.sent(progress.took(&plan, taken));
                 }

@@ -1,4 +1,4 @@
-//! Both paths over loopback. Nothing sleeps: a test waits for what it expects, up to a deadline.
+//! Tests of the native and portable I/O paths over loopback.
 
 use std::{
     net::SocketAddr,

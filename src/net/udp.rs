@@ -1,7 +1,6 @@
-//! One unicast UDP socket: opening it and receiving from it. Sending is in `send`.
+//! A non-blocking unicast UDP socket that receives into the caller's [`RecvArena`].
 //!
-//! In: an address and options. Out: datagrams in the caller's [`RecvArena`]. The system calls never
-//! block; waiting is in `wait`.
+//! Sending is implemented in `send`, and waiting for readiness in `wait`.
 
 #[cfg(test)]
 use std::sync::atomic::Ordering::Relaxed;

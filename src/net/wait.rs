@@ -1,10 +1,8 @@
-//! The sleep of the one thread that owns the sockets.
+//! Blocks the event loop in `poll` until a socket is readable, a timeout passes or it is woken.
 //!
-//! In: sockets, a time, calls from any thread. Out: which sockets can be read. One system call
-//! (`poll`) looks at everything; a call costs its caller one only if the thread really sleeps.
-//!
-//! A call is never lost: whoever calls has left its work before, and the sleeper looks for work
-//! after each sleep. One that is called before it sleeps does not.
+//! Waking costs the caller a system call only if the loop is actually asleep. Wakeups are never
+//! lost: a caller enqueues its work before waking, the loop checks for work after every sleep, and
+//! a wakeup that arrives before the sleep cancels it.
 
 use std::fmt;
 use std::io;
@@ -102,7 +100,7 @@ fn look(places: &mut [PollFd<'_>], timeout: Option<Duration>) -> bool {
         Err(Errno::INTR) => false,
         Err(error) => {
             // Kernels need memory for many sockets only.
-            log::debug!(%error, "could not wait for the sockets");
+            log::debug!(%error, "cannot poll the sockets");
             std::thread::yield_now();
             false
         }

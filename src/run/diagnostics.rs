@@ -1,9 +1,8 @@
-//! Diagnostics: what an operator is told when peers don't find together.
+//! Diagnoses why peers fail to discover each other, and reports it as status and log warnings.
 //!
-//! In: the node, its sockets, and which seeds there are. Out: warnings for the status, each logged when it is
-//! new. Peers may have different keys: who has the wrong one hears nothing at all; the others see packets
-//! that they can't open, which anybody can send: so what is said here is a hint, and is said rarely. Or a
-//! peer tells others an address that does not lead to it.
+//! Typical causes are mismatched keys and wrong advertised addresses. A peer with the wrong key
+//! gets no response, while the others see packets that they cannot decrypt. Anyone can send such
+//! packets, so these warnings are only hints and their logging is rate-limited.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -66,8 +65,8 @@ impl Diagnostics {
         }
         if !bound.ip().is_loopback() && multicast.is_some_and(MulticastPort::is_local) {
             found.push(
-                "multicast reaches no other host: the group is joined on no interface but loopback; it will \
-                 be as soon as another one that carries it is up"
+                "multicast reaches no other host: the group is joined only on loopback; it will be \
+                 joined on another interface as soon as a multicast-capable one is up"
                     .to_owned(),
             );
         }
@@ -84,8 +83,8 @@ impl Diagnostics {
         self.is_first = is_alone && waited && self.shut_out.is_none();
         found.extend(node.unreached(now).map(|Unreached { who, from, .. }| {
             format!(
-                "{} asks from {from} and does not answer at {}, where it says that it is reached: it \
-                 needs another `advertise`",
+                "{} sends requests from {from} but does not respond at its advertised address {}; \
+                 correct its `advertise` setting",
                 who.name, who.addr
             )
         }));
@@ -119,37 +118,37 @@ fn why_alone(node: &Node, now: Now, bound: SocketAddr) -> String {
     let own = node.config().addr;
     if !bound.ip().is_unspecified() && !net::is_here(bound.ip()) {
         return format!(
-            "this peer is bound to {bound}, and no interface here has that address any more: start it \
-             again, with a `bind` to 0.0.0.0 or [::] if addresses change"
+            "this peer is bound to {bound}, which no local interface has any more; restart it, and \
+             set `bind` to 0.0.0.0 or [::] if the host's addresses can change"
         );
     }
     let Some(Answered { by, from, to, .. }) = node.answered(now) else {
         let itself = node.echoed(now).map_or_else(String::new, |from| {
             format!(
-                "; what is sent to {from} comes back to this peer itself, as from a balancer: seeds are \
-                 the addresses of peers, or a name that lists them all"
+                "; packets sent to {from} come back to this peer, as from a load balancer: use \
+                 peer addresses as seeds, or a DNS name that lists them all"
             )
         });
         return format!(
-            "no seed answers: they are down, their addresses are wrong, a firewall is between, or \
-             their key or cluster is another, of which their warnings tell{itself}"
+            "no seed answers: check that the seeds are running, their addresses are correct and no \
+             firewall blocks UDP; a different key or cluster name shows in their warnings{itself}"
         );
     };
     if *to != own {
         return format!(
-            "{} answers, and sees this peer at {to}, but is told to reach it at {own}, which does not \
-             lead here: set `advertise` to an address and port that the others can send to",
+            "{} responds and sees this peer at {to}, but cannot reach its advertised address \
+             {own}; set `advertise` to an address and port that other peers can reach",
             by.name
         );
     }
     if *from != by.addr {
         return format!(
-            "{} answers from {from}, but says that it is reached at {}, where it does not answer: it \
-             needs another `advertise`",
+            "{} responds from {from} but not at its advertised address {}; correct its `advertise` \
+             setting",
             by.name, by.addr
         );
     }
-    format!("{} answers at {from}, but does not take this peer in: see the warnings there", by.name)
+    format!("{} responds at {from} but does not admit this peer; see its warnings", by.name)
 }
 
 /// From where packets came that are refused before anything in them is read, and why.
@@ -158,11 +157,11 @@ fn refused(node: &Node, now: Now) -> Vec<(SocketAddr, String)> {
     let key = node.refused_key(now).map(|(from, key)| (from, other_key(key, has_keys)));
     let cluster = node.foreign_cluster(now).map(|from| {
         let own = &node.config().cluster;
-        (from, format!("they are of another cluster, and this peer's is \"{own}\""))
+        (from, format!("they belong to another cluster; this peer's cluster is \"{own}\""))
     });
     let version = node.other_version(now).map(|from| {
-        let why = "they are in a version of the protocol that this peer does not read: all peers need \
-                   neighbouring versions of Weft";
+        let why = "they use a protocol version that this peer does not support; all peers must run \
+                   the same or adjacent versions of Weft";
         (from, why.to_owned())
     });
     let told = |(from, why)| (from, format!("refused packets from {from}: {why}"));
@@ -171,12 +170,12 @@ fn refused(node: &Node, now: Now) -> Vec<(SocketAddr, String)> {
 
 fn other_key(key: Option<KeyId>, has_keys: bool) -> String {
     match (key, has_keys) {
-        (None, _) => "they are in the clear, and this peer has a key; give that one the key".into(),
+        (None, _) => "they are unencrypted but this peer has a key; give the sender the key".into(),
         (Some(key), true) => {
-            format!("they are closed with the key {key}, which this peer does not accept")
+            format!("they are encrypted with key {key}, which this peer does not accept")
         }
         (Some(key), false) => {
-            format!("they are closed with the key {key}, and this peer has none; give it that key")
+            format!("they are encrypted with key {key} but this peer has no key; give it that key")
         }
     }
 }
@@ -205,7 +204,7 @@ mod tests {
             diagnostics.look(node, at(20), at(1).at, own, None);
             diagnostics.warnings().collect::<Vec<_>>().join("\n")
         };
-        let text = "what is sent to 127.0.0.1:2 comes back to this peer itself";
+        let text = "packets sent to 127.0.0.1:2 come back to this peer";
         assert!(!warnings(&node).contains(text), "the seed is only silent");
 
         let mut packet = Vec::new();

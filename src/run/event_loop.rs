@@ -1,4 +1,4 @@
-//! One turn of the peer after another, and between them what the process asks of it and is told.
+//! The event loop: drives the peer, handles commands and publishes status snapshots.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -200,11 +200,11 @@ impl EventLoop {
             }
             Command::Refresh(answer) => self.refreshes.push(answer),
             #[cfg(feature = "sim")]
-            Command::Panic => panic!("a test wants it"),
+            Command::Panic => panic!("panic injected by a test"),
             Command::Forget(peer, answer) => {
                 let forgotten = self.peer.node.forget_peer(moment, &peer);
                 if forgotten > 0 {
-                    log::warn!(%peer, forgotten, "an operator had a peer forgotten");
+                    log::warn!(%peer, forgotten, "peer forgotten on request; the horizon stops waiting for it");
                     self.view_stale = true;
                 }
                 // The caller may have stopped waiting.
@@ -253,7 +253,7 @@ impl EventLoop {
                 log::info!(peer = %new.name, addr = %new.addr, "{what}");
             }
             MemberEvent::Moved { addr } => {
-                log::warn!(%addr, "others are told another address of this host from now on");
+                log::warn!(%addr, "this peer's advertised address changed");
             }
             MemberEvent::Rejoined { bump } => {
                 log::warn!(bump, "this peer had been declared down and has rejoined");
@@ -261,7 +261,8 @@ impl EventLoop {
             MemberEvent::NameConflict { other } => {
                 let (own, theirs) = (&self.peer.node.config().name, &other.name);
                 let warning = format!(
-                    "another live peer at {} has this peer's name {theirs}: give each peer its own",
+                    "another live peer at {} has this peer's name {theirs}; give each peer a \
+                     unique name",
                     other.addr
                 );
                 if own == theirs {
@@ -270,14 +271,14 @@ impl EventLoop {
                 } else {
                     // The view warns of it as long as the other one lives.
                     let own = own.clone();
-                    log::error!("{warning}; this one goes on as {own}");
+                    log::error!("{warning} (this peer continues as {own})");
                 }
             }
             MemberEvent::BootBehind { seen } => {
                 log::warn!(
                     seen = seen.0,
-                    "a life of this name has a later boot: the calendar fell back since, or another \
-                     peer has the name; took a higher boot"
+                    "the mesh knows a later generation of this peer's name, so this peer raised \
+                     its own; either the wall clock went backwards or another peer has the name"
                 );
             }
         }

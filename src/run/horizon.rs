@@ -1,4 +1,4 @@
-//! How fresh the caches provably are, for people.
+//! Converts the protocol's horizon state to the public [`HorizonStatus`].
 
 use weft_proto::horizon::Policy;
 

@@ -1,9 +1,9 @@
-//! The interfaces of this host, looked at again and again: they come, go and change while a process runs.
+//! Polls the host's network interfaces, which can change while the process runs.
 //!
-//! In: where the peer listens, and its multicast group. Out: the host's addresses, for a peer that is bound
-//! to all of them and was not given one to tell others; and the group joined on the interfaces that
-//! there are now. It decides nothing else: which address others are told is the membership's to say, which
-//! also asks the group for others every two seconds while it has none.
+//! Supplies candidate addresses to a peer that is bound to a wildcard address and has no configured
+//! advertised address, and rejoins the multicast group on the current interfaces. The membership
+//! protocol chooses which address to advertise. It also queries the group every two seconds while
+//! the peer is alone.
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
@@ -99,7 +99,7 @@ impl EventLoop {
             let _ = port.rejoin(chosen);
             let on: Vec<_> = port.group().interfaces().iter().map(|one| &*one.name).collect();
             let on = on.join(" ");
-            log::info!(%on, "interfaces changed: joined the multicast group again");
+            log::info!(%on, "network interfaces changed; rejoined the multicast group");
             self.view_stale = true;
         }
     }

@@ -1,5 +1,4 @@
-//! What drives the peer of a real process: its sockets, its clock, and those who want to know what
-//! happened.
+//! The peer driver for a real process: connects the peer to sockets, the clock and watchers.
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,6 @@
-//! Changes of keys that wait for what the other peers say.
+//! Key rotation commands that wait for confirmation from the other peers.
 //!
-//! In: commands, and the node, which asks the others and knows their answers. Out: the outcome, to
-//! whoever gave the command. The loop keeps the time, so callers need no timer.
+//! The event loop retries each command until it succeeds or times out, so callers need no timer.
 
 use std::time::Duration;
 

@@ -1,13 +1,12 @@
-//! The one loop that owns the node.
+//! The runtime: a single-threaded event loop that owns the protocol state machine.
 //!
-//! In: datagrams, records from the publish queue, commands, the passing of time. Out: datagrams,
-//! records applied to the caches, batches for watchers, and a view of the whole that anyone may
-//! read. It runs on a thread of its own, so that neither a busy application nor a blocking one
-//! delays a probe or a repair. A second thread does what is slow and seldom, by tokio: the
-//! directory, and looking up seeds.
+//! The loop processes datagrams, queued records, commands and timers. It applies records to the
+//! caches, feeds watchers and publishes status snapshots. It has its own thread, so that a busy or
+//! blocking application cannot delay failure detection or repair. A second thread runs slow,
+//! infrequent work on tokio: metadata gossip and seed resolution.
 //!
-//! Application threads never touch the node: they push into a bounded lock-free queue and read
-//! views that are swapped in atomically.
+//! Application threads never access the state machine. They push to a bounded lock-free queue and
+//! read atomically swapped snapshots.
 
 mod diagnostics;
 mod event_loop;
@@ -127,8 +126,8 @@ impl Drop for End {
 }
 
 /// What there is to say of a loop that panicked.
-pub(crate) const LOOP_FAILED: &str = "the mesh's loop has failed: nothing that other peers write is \
-                                      applied here any more, and writes are refused; restart the process";
+pub(crate) const LOOP_FAILED: &str = "the mesh's event loop has failed: this peer receives no \
+                                      invalidations and rejects writes; restart the process";
 
 /// A running loop.
 pub(crate) struct Running {
@@ -163,7 +162,8 @@ impl Running {
         thread
             .spawn(move || startup::thread_main(settings, registry, inbox, started))
             .map_err(StartError::Thread)?;
-        let ended = |_| StartError::Thread(std::io::Error::other("it ended at its start"));
+        let ended =
+            |_| StartError::Thread(std::io::Error::other("the thread exited during startup"));
         let shared = woken(is_started).await.map_err(ended)??;
         Ok(Self { shared, commands })
     }

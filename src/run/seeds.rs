@@ -1,10 +1,8 @@
-//! Where a peer finds its mesh: addresses, names and files, resolved again and again.
+//! Seed parsing and periodic resolution of DNS names and seed files.
 //!
-//! In: what the operator wrote ([`SeedSpec`]). Out: a watched set of addresses with warnings about
-//! what could not be resolved ([`Seeds`]). Lookups run in a task of their own, never on the loop.
-//! Nothing here is fatal: a name that does not resolve, or a file that is not there, may be
-//! tomorrow, so each is tried for ever, and what resolved last stays in use meanwhile.
-//! It does not contact anyone.
+//! A background task, separate from the event loop, resolves each [`SeedSpec`] and publishes the
+//! addresses and warnings as [`Seeds`]. Failures are never fatal: a name or file is retried
+//! indefinitely, and its last good result stays in use meanwhile. This module contacts no peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,31 +35,33 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(10);
 /// The longest DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
-/// One place to look for peers.
+/// A parsed seed: a place to look for peers when joining a mesh.
+///
+/// Parse one from the text forms that [`MeshBuilder::seed`](crate::MeshBuilder::seed) accepts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SeedSpec {
-    /// `10.0.0.1:7946` or `[2001:db8::1]:7946`.
+    /// An IP address and port, such as `10.0.0.1:7946` or `[2001:db8::1]:7946`.
     Addr(SocketAddr),
-    /// `weft.example.org:7946`: all addresses behind the name.
+    /// A DNS name and port, such as `weft.example.org:7946`. All of its addresses are used.
     Host {
-        /// The name.
+        /// The DNS name.
         host: String,
-        /// The port, the same at all its addresses.
+        /// The port to use with each of the name's addresses.
         port: u16,
     },
-    /// `file:/etc/weft/seeds`: one seed a line, `#` begins a comment.
+    /// A file with one seed per line, such as `file:/etc/weft/seeds`. `#` starts a comment.
     File(PathBuf),
 }
 
-/// What was given is not a seed.
+/// The error returned when a string cannot be parsed as a [`SeedSpec`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
     "seed {value:?} is not valid: {problem}; a seed is \"ip:port\", \"[ipv6]:port\", \"host:port\" or \"file:PATH\""
 )]
 pub struct InvalidSeed {
-    /// What was given, cut to 80 characters.
+    /// The rejected text, truncated to 80 characters.
     pub value: String,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub problem: &'static str,
 }
 
@@ -78,9 +78,9 @@ impl FromStr for SeedSpec {
         }
         if let Ok(addr) = text.parse::<SocketAddr>() {
             return if addr.port() == 0 {
-                Err(invalid("port 0 reaches nobody"))
+                Err(invalid("port 0 cannot be contacted"))
             } else if addr.ip().is_unspecified() {
-                Err(invalid("the unspecified address reaches nobody"))
+                Err(invalid("the unspecified address cannot be contacted"))
             } else {
                 Ok(Self::Addr(addr))
             };
@@ -88,12 +88,12 @@ impl FromStr for SeedSpec {
         if let Ok(ip) = text.parse::<IpAddr>() {
             return Err(invalid(match ip {
                 IpAddr::V4(_) => "the port is missing",
-                IpAddr::V6(_) => "the port is missing, or the brackets around the address",
+                IpAddr::V6(_) => "the port or the brackets around the address are missing",
             }));
         }
         let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("the port is missing"))?;
         let port = match port.parse::<u16>() {
-            Ok(0) => return Err(invalid("port 0 reaches nobody")),
+            Ok(0) => return Err(invalid("port 0 cannot be contacted")),
             Ok(port) => port,
             Err(_) => return Err(invalid("the port is not a number from 1 to 65535")),
         };
@@ -110,7 +110,7 @@ fn check_host(host: &str) -> Result<(), &'static str> {
         return Err("the host is longer than 253 bytes");
     }
     if !host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
-        return Err("the host has characters that names do not have");
+        return Err("the host contains characters other than letters, digits, '-', '.' and '_'");
     }
     // "10.0.0.300" would be asked of DNS for ever.
     if host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
@@ -246,7 +246,7 @@ impl Found {
         if self.addrs.len() > SEED_ADDRS_MAX {
             let count = self.addrs.len();
             self.warnings.push(format!(
-                "the seeds have {count} addresses; the first {SEED_ADDRS_MAX} are used"
+                "the seeds resolve to {count} addresses; only the first {SEED_ADDRS_MAX} are used"
             ));
         }
         Seeds {
@@ -330,7 +330,7 @@ fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<SeedS
         }
     }
     if bad > 1 {
-        warnings.push(format!("{}: {bad} lines are no seeds", path.display()));
+        warnings.push(format!("{}: {bad} lines are not valid seeds", path.display()));
     }
     specs
 }

@@ -1,4 +1,4 @@
-//! The loop's sockets as one: what arrives on either, and runs of packets that leave together.
+//! Combines the unicast and multicast sockets, and batches outgoing packets.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What starting a mesh can be told, and how it can fail.
+//! Multicast settings and startup errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,68 +10,73 @@ use super::seeds::InvalidSeed;
 use crate::directory::InvalidFact;
 use crate::net::{AdvertiseError, BindError, MulticastError};
 
-/// A multicast group to find peers by and to send to.
+/// Settings for peer discovery and record delivery by IP multicast.
+///
+/// See [`MeshBuilder::multicast`](crate::MeshBuilder::multicast).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Multicast {
-    /// The group and its port, such as `239.255.87.70:7947`. The port must differ from the one the
-    /// peer itself is bound to.
+    /// The group's address and port, such as `239.255.87.70:7947`. The port must differ from the
+    /// one that the peer binds.
     pub group: SocketAddr,
-    /// Interfaces to join on, by name or address; empty for every one that can, also those that come
-    /// later.
+    /// The interfaces on which to join the group, by name or IP address. If empty, all
+    /// multicast-capable interfaces are used, including those that appear later; a peer bound to a
+    /// loopback address uses only loopback.
     pub interfaces: Vec<String>,
 }
 
-/// Why a mesh could not be started. Nothing runs then.
+/// An error from [`MeshBuilder::start`](crate::MeshBuilder::start). No peer is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// Regions are to be meshes of their own, and this peer names none.
-    #[error("a mesh for each region, and no region: name the one that this peer is in")]
+    /// [`separate_regions`](crate::MeshBuilder::separate_regions) is set, but the peer has no
+    /// [region](crate::MeshBuilder::region).
+    #[error("separate regions are enabled but this peer has no region; set `region`")]
     NoRegion,
-    /// A name or label is not valid.
+    /// The cluster, peer, region or zone name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
     /// A seed is malformed.
     #[error(transparent)]
     Seed(#[from] InvalidSeed),
-    /// The address can't be bound.
+    /// The UDP socket could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// There is no address at which others can reach this peer.
+    /// No usable address to advertise to other peers was found.
     #[error(transparent)]
     Advertise(#[from] AdvertiseError),
-    /// A key twice, or too many.
+    /// The same key was given twice, or more than four keys were given.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Without encryption only loopback may be bound, unless told otherwise.
+    /// The bind address is not a loopback address, and neither a key nor
+    /// [`insecure`](crate::MeshBuilder::insecure) is set.
     #[error(
         "refusing to bind {0} without encryption: anyone on that network could read and forge \
-         invalidations; give the mesh a key (`MeshBuilder::key`), bind a loopback address, or allow it \
-         (`MeshBuilder::insecure`)"
+         invalidations; set a key (`MeshBuilder::key`), bind a loopback address, or accept the \
+         risk (`MeshBuilder::insecure`)"
     )]
     Insecure(SocketAddr),
-    /// The multicast group or an interface is wrong.
+    /// The multicast group or one of its interfaces is invalid.
     #[error(transparent)]
     Multicast(#[from] MulticastError),
-    /// A size is outside its range.
-    #[error("{what} is {value}, allowed is {min} to {max}")]
+    /// A numeric setting is out of range.
+    #[error("{what} is {value}, but must be between {min} and {max}")]
     Range {
-        /// Which setting.
+        /// The name of the setting.
         what: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: usize,
-        /// The least allowed.
+        /// The minimum allowed value.
         min: usize,
-        /// The most allowed.
+        /// The maximum allowed value.
         max: usize,
     },
-    /// A fact for the directory is not valid.
+    /// A [metadata entry](crate::MeshBuilder::fact) is invalid.
     #[error(transparent)]
     Fact(#[from] InvalidFact),
-    /// The system gave no randomness.
-    #[error("no randomness from the system: {0}")]
+    /// The operating system's random number generator failed.
+    #[error("cannot get random bytes from the operating system: {0}")]
     Random(#[source] io::Error),
-    /// The loop's thread could not be started.
+    /// A background thread could not be started.
     #[error("cannot start the mesh's thread: {0}")]
     Thread(#[source] io::Error),
 }

@@ -1,4 +1,4 @@
-//! From settings to a running loop: sockets, identity, randomness, the thread.
+//! Peer startup: opens the sockets, creates the node's identity and starts the threads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -154,7 +154,7 @@ fn join_multicast(
             error @ (MulticastError::NotAGroup { .. } | MulticastError::UnknownInterface { .. }),
         ) => Err(error.into()),
         Err(error) => {
-            let warning = format!("multicast is off, seeds are used: {error}");
+            let warning = format!("multicast is disabled, so discovery relies on seeds: {error}");
             warnings.push(warning.clone());
             log::warn!("{warning}");
             Ok(None)
@@ -187,8 +187,8 @@ impl EventLoop {
         if granted.recv_granted < granted.recv_asked {
             let (asked, got) = (granted.recv_asked, granted.recv_granted);
             let warning = format!(
-                "the system granted a receive buffer of {got} of {asked} bytes: bursts beyond it \
-                 are repaired instead of received (Linux: sysctl net.core.rmem_max)"
+                "the socket receive buffer is {got} bytes, less than the {asked} requested: large \
+                 bursts will be dropped and need repair; on Linux, raise net.core.rmem_max"
             );
             warnings.push(warning.clone());
             log::info!("{warning}");

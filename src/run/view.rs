@@ -1,4 +1,4 @@
-//! Builds the view: what the handle, the admin interface and the metrics read.
+//! Builds the member, status and metrics snapshots that `Mesh` and the admin API expose.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -182,13 +182,16 @@ impl EventLoop {
         warnings.extend(namesake.map(|(warning, _)| warning.clone()));
         warnings.extend(self.peer.node.quarantined(now).map(|peer| {
             format!(
-                "quarantined: {} sends what no working peer sends (numbers that cannot be, or \
-                 broken sections) and is not believed about others",
+                "peer {} is quarantined for sending impossible sequence numbers or malformed \
+                 packets; its reports about other peers are ignored",
                 self.name_of(peer)
             )
         }));
         warnings.extend(self.peer.node.clocks_ahead(now).map(|peer| {
-            format!("calendars: that of {} is more than a minute ahead of ours", self.name_of(peer))
+            format!(
+                "clock skew: the wall clock of {} is more than a minute ahead of this peer's",
+                self.name_of(peer)
+            )
         }));
         warnings.extend(
             self.peer.node.path_faults().map(|(peer, fault)| self.path_warning(peer, fault)),
@@ -202,8 +205,8 @@ impl EventLoop {
         let has_it = |member: &&Member| member.name == given && member.state.is_live();
         let other = members.iter().find(has_it).filter(|_| own.as_str() != given)?;
         Some(format!(
-            "another live peer at {} has this peer's name {given}: give each peer its own; this one goes \
-             on as {own}",
+            "another live peer at {} has this peer's name {given}; give each peer a unique name \
+             (this peer continues as {own})",
             other.addr
         ))
     }
@@ -212,16 +215,16 @@ impl EventLoop {
         let name = self.name_of(peer);
         match fault {
             PathFault::Narrow => format!(
-                "paths: packets of {PACKET_BYTES_SAFE} bytes do not reach {name}; records go there in \
-                 packets of {PACKET_BYTES_LEAST}, which costs more: look at the MTU on the way"
+                "packets of {PACKET_BYTES_SAFE} bytes do not reach {name}, so records are sent in \
+                 less efficient packets of {PACKET_BYTES_LEAST} bytes; check the path MTU"
             ),
             PathFault::Blocked => format!(
-                "paths: packets of {PACKET_BYTES_LEAST} bytes do not reach {name}, though smaller ones \
-                 do: no record gets there from here; look at the MTU on the way"
+                "packets of {PACKET_BYTES_LEAST} bytes do not reach {name}, although smaller ones \
+                 do, so this peer cannot send it records; check the path MTU"
             ),
             PathFault::BlockedFrom => format!(
-                "paths: packets of {PACKET_BYTES_LEAST} bytes from {name} do not get here, though \
-                 smaller ones do: no record of it does but by others; look at the MTU on the way"
+                "packets of {PACKET_BYTES_LEAST} bytes from {name} do not arrive, although smaller \
+                 ones do, so its records can arrive only through other peers; check the path MTU"
             ),
         }
     }

@@ -1,5 +1,6 @@
-//! Tells watchers what was applied, numbered and flushed, and answers them from the log. Nothing is built
-//! while nobody watches.
+//! Broadcasts applied records and flushes to watchers, and serves their repair log requests.
+//!
+//! No batches are built while there are no watchers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,7 +45,9 @@ impl Watchers {
         let (cause, reason) = match flush.reason {
             FlushReason::Joined => (FlushCause::Joined, "joined".to_owned()),
             FlushReason::Away => {
-                log::warn!("away for so long that records may be forgotten: all caches flushed");
+                log::warn!(
+                    "flushed all caches: peers were out of contact for too long to recover missed records"
+                );
                 (FlushCause::Away, "away".to_owned())
             }
             FlushReason::GoneShards(range)
@@ -53,7 +56,7 @@ impl Watchers {
                 let (origin, lo, hi) = (range.origin, range.lo.0, range.hi.0);
                 let dropped = describe(&flush.whole);
                 let reason = format!("gone: {origin} {lo}..={hi}: {dropped}");
-                log::warn!(%origin, lo, hi, dropped, "records nobody can supply: flushed");
+                log::warn!(%origin, lo, hi, dropped, "flushed cache entries: no peer has the missing records");
                 let (peer, boot) = (origin.peer.0, origin.boot.0);
                 let origin = self.unpacker.name_of(node, origin.peer).to_string();
                 (FlushCause::Gone { origin, peer, boot, from: lo, to: hi }, reason)

@@ -1,4 +1,4 @@
-//! How far a watcher was told of each stream, as text that any peer of the mesh understands.
+//! Resumable watch positions: a version vector with a text encoding that any peer accepts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,11 +27,15 @@ impl StreamId {
     }
 }
 
-/// Where a [`Watch`](super::Watch) is: how far it was told of each stream. With
-/// [`WatchFilter::after`](super::WatchFilter::after) another one goes on there, on any peer of the mesh.
+/// The position of a [`Watch`](super::Watch): the last record it has processed from each stream.
 ///
-/// As text it takes some 20 bytes for each stream: for each live process, and those that ended lately. The
-/// default is the beginning, `0`: everything that a peer still has.
+/// Pass a cursor to [`WatchFilter::after`](super::WatchFilter::after) to resume watching on any
+/// peer of the mesh. A cursor is valid for one day.
+///
+/// Save a cursor with `to_string` and restore it with `parse`. The text takes about 20 bytes for
+/// each live or recently stopped process. The default cursor, written `0`, starts at the oldest
+/// records that the peer still has.
+#[doc(alias("offset", "resume_token"))]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// Streams that were forgotten before this moment of the calendar, in milliseconds, are done with.
@@ -41,11 +45,13 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The same, but for one stream: its records after this number are told, whether they were told before
-    /// or not. Peer and boot are those of an [`Applied`](super::Applied).
+    /// Returns this cursor with the position of one stream set to `seq`.
     ///
-    /// Where that is the stream of the watched peer itself, the cursor counts as that old: flushes since then, and
-    /// the records of processes that have ended since, may be told again.
+    /// A watch that resumes from it delivers that stream's records after `seq`, even if they were
+    /// delivered before. `peer` and `boot` identify the stream, as in [`Applied`](super::Applied).
+    ///
+    /// Rewinding the watched peer's own stream makes the whole cursor count as that old. Flushes
+    /// since then, and records of processes that have stopped since then, may be delivered again.
     #[must_use]
     pub fn with(mut self, peer: u64, boot: u64, seq: u64) -> Self {
         let origin = Origin { peer: PeerId(peer), boot: Boot(boot) };
@@ -61,10 +67,11 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// The text is no cursor. A watcher can begin without one.
+/// The error returned when a string cannot be parsed as a [`Cursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
-    "not a cursor of this version of Weft: take one as a watcher gave it, or 0 for the beginning"
+    "not a cursor of this version of Weft; pass a cursor exactly as a watcher returned it, or 0 \
+     to start at the oldest record"
 )]
 pub struct InvalidCursor;
 

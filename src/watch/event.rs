@@ -1,4 +1,4 @@
-//! What watchers are told: batches, and single events out of them.
+//! The events and batches that watchers receive.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,24 +9,24 @@ pub use weft_proto::wire::record::RecordKind;
 
 use super::cursor::StreamId;
 
-/// Consecutive records of one kind in one namespace, within an [`AppliedBatch`].
+/// A run of consecutive records in an [`AppliedBatch`] that share a namespace, kind and options.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AppliedRun {
-    /// The namespace.
+    /// The namespace of the records.
     pub namespace: Arc<str>,
-    /// What the records drop.
+    /// The kind of the records, which determines what they invalidate.
     pub kind: RecordKind,
-    /// Whether caches may still show what they drop, as stale.
+    /// Whether these are soft invalidations, which let caches serve the old values as stale.
     pub soft: bool,
-    /// Why, if the publisher said so.
+    /// The reason that the publisher gave, if any.
     pub reason: Option<Arc<str>>,
-    /// The region that the records came from, if another one.
+    /// The region where the records were published, or `None` if it is this region.
     pub region: Option<Arc<str>>,
     /// Who drops them drops them as one.
     #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
     pub(crate) is_group: bool,
-    /// Whether they went ahead of others.
+    /// The priority with which the records were published.
     pub priority: Priority,
     /// They are for some peers, and not for all.
     pub(crate) is_for_some: bool,
@@ -36,42 +36,49 @@ pub struct AppliedRun {
     /// The other regions that they are for; all, if this is `None`.
     #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
     pub(crate) regions: Option<Arc<[Label]>>,
-    /// Which entries of the batch they are.
+    /// The indices of these records in [`AppliedBatch::hashes`] and [`AppliedBatch::keys`].
     pub records: Range<usize>,
 }
 
 impl AppliedRun {
-    /// Whether they only pass through this region, on their way to others: nothing is dropped here.
+    /// Returns `true` if the records are only being forwarded through this region to others. Such
+    /// records invalidate nothing here.
     #[must_use]
     pub const fn is_in_transit(&self) -> bool {
         self.is_for_some && self.region.is_some()
     }
 }
 
-/// Records that were applied together.
+/// Consecutive records from one origin that were applied together.
+///
+/// The origin is the process that published the records: one generation of one peer.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AppliedBatch {
-    /// Whose records: a peer's name, or its number in hex where the name is not known yet.
+    /// The origin's name, or its peer ID in hexadecimal if the name is not known yet.
     pub origin_name: Arc<str>,
-    /// The peer's number.
+    /// The origin's peer ID.
     pub peer: u64,
-    /// The peer's process lifetime.
+    /// The origin's generation, which increases when the peer restarts.
+    #[doc(alias = "generation")]
     pub boot: u64,
-    /// The number of the first record; the others follow.
+    /// The sequence number of the first record. The others follow consecutively.
     pub first_seq: u64,
-    /// Their version: milliseconds since 1970 in the upper 48 bits, a counter in the lower 16.
+    /// The batch's hybrid logical clock timestamp: milliseconds since the Unix epoch in the upper
+    /// 48 bits and a counter in the lower 16.
     pub version: u64,
-    /// When they were applied, in nanoseconds on the system's monotonic clock.
+    /// When the batch was applied, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
     pub applied_at: u64,
-    /// Whether this peer issued them itself.
+    /// Whether this peer published the batch.
     pub local: bool,
-    /// The runs, in order; together they cover all records.
+    /// The runs that make up the batch, in order. Together they cover all of its records.
     pub runs: Vec<AppliedRun>,
-    /// One hash per record.
+    /// The hash of each record's key or other payload.
     pub hashes: Vec<u64>,
-    /// One entry per record, where any record in the batch has one: the tag, the prefix, the pattern, the
-    /// lease or the message, and the key where the namespace carries keys.
+    /// The payload of each record, or `None` if no record in the batch has one.
+    ///
+    /// A payload is the encoded tag, prefix, pattern, lease, message or value. A key invalidation
+    /// has one only if it was published with [`full_keys`](crate::CacheBuilder::full_keys).
     pub keys: Option<Vec<Option<Vec<u8>>>>,
     /// The region of this peer.
     pub(super) here: Label,
@@ -87,107 +94,121 @@ impl AppliedBatch {
     }
 }
 
-/// What caches of this peer dropped since it can't have some records, and why.
+/// A flush of this peer's caches, caused by records that the peer could not obtain.
 ///
-/// A watcher that was slow, or resumed, is told of one for all that it missed. It may be told of that one twice.
+/// A watcher that fell behind or resumed from a cursor receives one event for all the flushes that
+/// it missed. It may receive that event twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Flushed {
-    /// Why.
+    /// The cause of the flush.
     pub cause: FlushCause,
-    /// Which namespaces; `None` for all of them.
+    /// The namespaces that were flushed, or `None` for all namespaces.
     pub namespaces: Option<Vec<FlushedNamespace>>,
-    /// The same in words, for people.
+    /// A human-readable description of the cause.
     pub reason: String,
     /// How many this process has had before it.
     pub(super) number: u64,
 }
 
-/// Why caches were flushed.
+/// The cause of a cache flush.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FlushCause {
-    /// This peer has joined the mesh, and others had issued records before. A watcher that comes from another
-    /// peer is told so if its cursor is older than this process.
+    /// This peer joined a mesh in which records had already been published.
+    ///
+    /// A watcher also receives this when it resumes from a cursor that is older than this process,
+    /// because it may have missed records from peers that were gone before this one started.
     Joined,
-    /// This peer, or one that it meets again, was away for so long that records may be forgotten.
+    /// This peer, or a peer that it reconnected to, was out of contact for so long (12 hours) that
+    /// records may have been discarded unnoticed.
     Away,
-    /// No peer has these records any more.
+    /// No peer has this range of records any more.
     Gone {
-        /// Whose records, as in [`Applied::origin`].
+        /// The origin's name, as in [`Applied::origin`].
         origin: String,
-        /// The peer's number.
+        /// The origin's peer ID.
         peer: u64,
-        /// The origin's process lifetime.
+        /// The origin's generation.
         boot: u64,
-        /// The number of the first one.
+        /// The sequence number of the first lost record.
         from: u64,
-        /// The number of the last one.
+        /// The sequence number of the last lost record, inclusive.
         to: u64,
     },
 }
 
-/// A namespace that was flushed.
+/// A namespace affected by a flush.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FlushedNamespace {
-    /// Its name.
+    /// The name of the namespace.
     pub name: String,
-    /// All of it, and not only the part that the records could have touched.
+    /// Whether the entire namespace was flushed, rather than only the shards that the lost records
+    /// could have affected.
     pub is_whole: bool,
 }
 
-/// What happened, many records at a time.
+/// An event from a [`BatchWatch`](super::BatchWatch).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum WatchBatch {
-    /// Records were applied.
+    /// A batch of records was applied.
     Applied(Arc<AppliedBatch>),
     /// Caches were flushed, in full or in part.
     Flushed(Arc<Flushed>),
-    /// This watcher was too slow and missed this many batches.
+    /// The watcher fell behind and missed this number of batches.
     Lagged(u64),
 }
 
-/// One record that was applied.
+/// A record that this peer applied: an invalidation, a write or a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applied {
-    /// The namespace.
+    /// The namespace of the record.
     pub namespace: String,
-    /// What the record drops. A [`Message`](RecordKind::Message) drops nothing.
+    /// The kind of record, which determines what it invalidates. A
+    /// [`Message`](RecordKind::Message) invalidates nothing.
     pub kind: RecordKind,
-    /// Whether caches may still show what it drops, as stale.
+    /// Whether this is a soft invalidation, which lets caches serve the old value as stale.
     pub soft: bool,
-    /// Why, if the publisher said so.
+    /// The reason that the publisher gave, if any.
     pub reason: Option<String>,
-    /// The region that it was written in, if another one.
+    /// The region where the record was published, or `None` if it is this region.
     pub region: Option<String>,
-    /// The key's hash; for other kinds that of the text.
+    /// The 64-bit hash of the key or, for other kinds of record, of the payload.
     pub hash: u64,
-    /// The tag, the prefix or the pattern; the key of a message; a lease behind its lifetime in milliseconds,
-    /// which is 0 when it is over; of a key itself, if the namespace carries keys.
+    /// The subject of the record, which depends on its kind:
+    ///
+    /// - For a key invalidation, the key if it was published with
+    ///   [`full_keys`](crate::CacheBuilder::full_keys), and otherwise `None`.
+    /// - For a tag, prefix or pattern invalidation, the tag, prefix or pattern.
+    /// - For a message, a replicated value or a pushed value, the key.
+    /// - For a lease, its time to live in milliseconds (0 if it has ended), a space and its name.
     pub key: Option<Vec<u8>>,
-    /// What a message says, or the value that was set where the mesh holds it, or where it travels with its change.
+    /// The body of a message, or the encoded value of a replicated or pushed write.
     pub message: Option<Vec<u8>>,
-    /// Whose record: a peer's name, or its number in hex where the name is not known.
+    /// The name of the origin (the peer that published the record), or its peer ID in hexadecimal
+    /// if the name is unknown.
     pub origin: String,
-    /// The peer's number.
+    /// The origin's peer ID.
     pub peer: u64,
-    /// The origin's process lifetime.
+    /// The origin's generation, which increases when the peer restarts.
+    #[doc(alias = "generation")]
     pub boot: u64,
-    /// Its number in the origin's stream.
+    /// The record's sequence number in the origin's stream.
     pub seq: u64,
-    /// Its version: milliseconds since 1970 in the upper 48 bits, a counter in the lower 16.
+    /// The record's hybrid logical clock timestamp: milliseconds since the Unix epoch in the upper
+    /// 48 bits and a counter in the lower 16.
     pub version: u64,
-    /// When it was applied, in nanoseconds on the system's monotonic clock; 0 where this peer read it from
-    /// its log later, for a watcher that resumed or was slow.
+    /// When the record was applied, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
+    /// Zero if it was read from the repair log later, for a watcher that resumed or fell behind.
     pub applied_at: u64,
-    /// Whether this peer issued it itself.
+    /// Whether this peer published the record.
     pub local: bool,
 }
 
-/// What happened, one record at a time.
+/// An event from a [`Watch`](super::Watch).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchEvent {
@@ -195,18 +216,19 @@ pub enum WatchEvent {
     Applied(Applied),
     /// Caches were flushed, in full or in part.
     Flushed(Arc<Flushed>),
-    /// Records that this watcher was not told of, and that this peer does not have (any more). Some of them
-    /// may have been what the watcher wants.
+    /// The watcher missed a range of records that this peer's repair log does not have.
+    ///
+    /// Any of them may have matched the filter, so treat everything being watched as changed.
     Lagged {
-        /// Whose records, as in [`Applied::origin`].
+        /// The origin's name, as in [`Applied::origin`].
         origin: String,
-        /// The peer's number.
+        /// The origin's peer ID.
         peer: u64,
-        /// The origin's process lifetime.
+        /// The origin's generation.
         boot: u64,
-        /// The number of the first one.
+        /// The sequence number of the first missed record.
         from: u64,
-        /// The number of the last one.
+        /// The sequence number of the last missed record, inclusive.
         to: u64,
     },
 }

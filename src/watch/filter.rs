@@ -1,4 +1,4 @@
-//! Which records a watcher wants.
+//! Watch filters, and conservative matching of records against them.
 
 use weft_cache::{InvalidPattern, Pattern};
 use weft_proto::id::KeyHasher;
@@ -11,7 +11,11 @@ use super::cursor::Cursor;
 use super::event::{Applied, AppliedBatch, RecordKind};
 use super::topic::{InvalidTopic, Topic};
 
-/// Which records a watcher wants, and from where on. Flushes and lag are always told.
+/// Selects the records that a [`Watch`](super::Watch) delivers and the position where it starts.
+///
+/// Key filters are conservative: they deliver every record that may affect a matching key, which
+/// can include records that turn out not to. [`key`](Self::key), [`prefix`](Self::prefix) and
+/// [`pattern`](Self::pattern) replace one another. Flush and lag events are always delivered.
 #[derive(Clone, Debug, Default)]
 pub struct WatchFilter {
     namespace: Option<String>,
@@ -30,51 +34,68 @@ enum Keys {
 }
 
 impl WatchFilter {
-    /// Everything.
+    /// Returns a filter that matches every record in every namespace.
     #[must_use]
     pub fn all() -> Self {
         Self::default()
     }
 
-    /// One namespace.
+    /// Returns a filter that matches every record in one namespace.
     #[must_use]
     pub fn namespace(namespace: impl Into<String>) -> Self {
         Self { namespace: Some(namespace.into()), ..Self::default() }
     }
 
-    /// One key, in the namespaces chosen so far. Whatever else may have dropped it counts too: its prefix, a
-    /// pattern, its namespace, and any tag or cascade.
+    /// Restricts the filter to records that may affect `key`.
+    ///
+    /// These include prefix and pattern invalidations that cover the key, and all namespace-wide,
+    /// tag and cascading invalidations and lease revocations.
     #[must_use]
     pub fn key(self, key: impl AsRef<[u8]>) -> Self {
         Self { keys: Keys::One(key.as_ref().to_vec()), ..self }
     }
 
-    /// Every key that begins so, and whatever else may have dropped one of them. Where a namespace does not
-    /// [carry keys](crate::CacheBuilder::full_keys), any key may be one.
+    /// Restricts the filter to records that may affect a key that starts with `prefix`.
+    ///
+    /// By default, a key invalidation carries only the key's hash. Such records cannot be compared
+    /// with the prefix, so all of them are delivered. Enable
+    /// [`full_keys`](crate::CacheBuilder::full_keys) on the publishers to filter them.
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
         Self { keys: Keys::Prefix(prefix.as_ref().to_vec()), ..self }
     }
 
-    /// As [`prefix`](Self::prefix), for every key that a pattern matches, which is written as in
-    /// [`Cache::invalidate_pattern`](crate::Cache::invalidate_pattern).
+    /// Restricts the filter to records that may affect a key that matches `pattern`.
+    ///
+    /// The syntax is that of [`Cache::invalidate_pattern`](crate::Cache::invalidate_pattern). As
+    /// with [`prefix`](Self::prefix), records that carry only a hash are always delivered.
     ///
     /// # Errors
-    /// [`InvalidPattern`].
+    ///
+    /// Returns [`InvalidPattern`] if `pattern` is not a valid pattern.
     pub fn pattern(self, pattern: impl AsRef<[u8]>) -> Result<Self, InvalidPattern> {
         Ok(Self { keys: Keys::Pattern(Pattern::new(pattern.as_ref())?), ..self })
     }
 
-    /// Only records whose topic matches. A topic is `invalidation`, `replication` (values) or `message`, the region of the write, and the
-    /// namespace, with dots between them. `*` stands for one word, and `#` at the end for the rest: `invalidation.*.users`, `*.eu.#`.
+    /// Restricts the filter to records whose topic matches `pattern`.
+    ///
+    /// A record's topic is `TYPE.REGION.NAMESPACE`. `TYPE` is `invalidation`, `replication`
+    /// (replicated and pushed values) or `message`, and `REGION` is where the record was published.
+    /// In the pattern, `*` matches one dot-separated word and a final `#` matches all remaining
+    /// words, as in `invalidation.*.users` or `*.eu.#`.
     ///
     /// # Errors
-    /// [`InvalidTopic`].
+    ///
+    /// Returns [`InvalidTopic`] if `pattern` does not follow this syntax.
     pub fn topic(self, pattern: &str) -> Result<Self, InvalidTopic> {
         Ok(Self { topic: Some(Topic::new(pattern)?), ..self })
     }
 
-    /// What another watcher was not told, from its cursor on; instead of what is applied from now on.
+    /// Resumes after `cursor`, instead of starting with the next record to be applied.
+    ///
+    /// The cursor can come from a watch on any peer of the mesh. Records that this peer's repair
+    /// log does not have are reported as [`WatchEvent::Lagged`](super::WatchEvent::Lagged).
+    #[doc(alias = "resume")]
     #[must_use]
     pub fn after(self, cursor: Cursor) -> Self {
         Self { after: Some(cursor), ..self }

@@ -1,8 +1,8 @@
-//! Tells watchers that were slow, or come from another peer, of flushes that they were not told of.
+//! Replays missed cache flushes to watchers that fell behind or resumed from another peer.
 //!
-//! In: the flushes of this peer. Out: for a question, one flush that stands for all that its watcher missed.
-//! A process begins with empty caches, so its start counts as a flush. Who comes with a cursor from before
-//! that start may have missed records of peers that were gone by then, and is told so.
+//! All flushes that a watcher missed are coalesced into one event. The start of the process counts
+//! as a flush, because its caches start empty: a watcher with an older cursor may have missed
+//! records from peers that were gone by then.
 
 use std::sync::Arc;
 

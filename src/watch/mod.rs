@@ -1,10 +1,10 @@
-//! Watching: what is applied and issued at this peer, in the order of each origin.
+//! Change feed of the records that this peer applies or publishes, ordered per origin.
 //!
-//! The loop tells all watchers at once, by one bounded channel that each reads at its own pace; those that
-//! wait are woken by another thread ([`notifier`]). A watcher sees to its order itself ([`order`]). What it
-//! lacks, since it was slow, resumes, or something came too early, it asks for, and the loop answers from its
-//! log ([`page`]). So watchers that wait or don't read cost the loop nothing, however many they are, and one
-//! that lags is told exactly what it missed.
+//! The event loop broadcasts batches on one bounded channel, which each watcher reads at its own
+//! pace. A separate thread wakes waiting watchers ([`notifier`]). Each watcher restores sequence
+//! order itself ([`order`]). When it falls behind, resumes from a cursor or sees a gap, it requests
+//! the missing records from the repair log ([`page`]). Idle and stalled watchers therefore add no
+//! work to the event loop, and a lagging watcher learns exactly which records it missed.
 
 mod cursor;
 mod event;
@@ -156,10 +156,12 @@ fn receive(told: &mut broadcast::Receiver<Option<WatchBatch>>) -> Option<Option<
     }
 }
 
-/// A watcher of everything, as it comes: the cheap way to follow many records. Made by
-/// [`Mesh::watch_batches`](crate::Mesh::watch_batches).
+/// An unfiltered subscription to batches of records, for following high record rates cheaply.
 ///
-/// Batches come in the order in which they were applied, which need not be that of their numbers.
+/// Created by [`Mesh::watch_batches`](crate::Mesh::watch_batches). Batches arrive in the order in
+/// which they were applied, which can differ from sequence order. A reader that falls more than
+/// [`watch_capacity`](crate::MeshBuilder::watch_capacity) batches behind misses some and receives
+/// [`WatchBatch::Lagged`]. Use [`Watch`] for ordering, filtering and resumption.
 pub struct BatchWatch {
     /// `None` once the mesh was left.
     batches: Option<Batches>,
@@ -176,7 +178,9 @@ impl BatchWatch {
         self.batches.as_mut()?.try_next()?
     }
 
-    /// The next batch. `None` after the mesh was left. Safe to cancel.
+    /// Waits for the next batch. Returns `None` once the peer has left the mesh.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchBatch> {
         let told = self.batches.as_mut()?.next().await;
         if told.is_none() {
@@ -186,11 +190,29 @@ impl BatchWatch {
     }
 }
 
-/// A watcher. Made by [`Mesh::watch`](crate::Mesh::watch).
+/// An ordered, resumable subscription to the records that a peer applies.
 ///
-/// Each origin's records come in the order of their numbers, without repeats, and what is missing is told by
-/// [`WatchEvent::Lagged`]. So what follows a lost record waits until that was repaired or given up. Between
-/// origins there is no order.
+/// Created by [`Mesh::watch`](crate::Mesh::watch). Records from one origin (publishing process)
+/// arrive in sequence order without duplicates, and any that cannot be delivered are reported as
+/// [`WatchEvent::Lagged`]. Records that follow a lost one are therefore delayed until it has been
+/// repaired or declared unrecoverable. There is no ordering between different origins.
+///
+/// # Examples
+///
+/// ```no_run
+/// use weft::{WatchEvent, WatchFilter};
+///
+/// # async fn example(mesh: &weft::Mesh) {
+/// let mut watch = mesh.watch(WatchFilter::namespace("users")).await;
+/// while let Some(event) = watch.next().await {
+///     match event {
+///         WatchEvent::Applied(record) => println!("{:?} from {}", record.kind, record.origin),
+///         _ => println!("records were missed; assume that anything may have changed"),
+///     }
+/// }
+/// # }
+/// ```
+#[doc(alias("subscription", "change_feed"))]
 pub struct Watch {
     order: Order,
     /// `None` once the mesh was left.
@@ -221,8 +243,12 @@ impl Watch {
         watch
     }
 
-    /// The next event that the filter lets through. `None` after the mesh was left: what was not told by then
-    /// another peer tells who comes with the [`cursor`](Self::cursor). Safe to cancel.
+    /// Waits for the next event that matches the filter.
+    ///
+    /// Returns `None` once the peer has left the mesh. To receive the remaining events, resume from
+    /// the [`cursor`](Self::cursor) on another peer.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchEvent> {
         loop {
             if let Some(event) = self.order.next() {
@@ -233,8 +259,9 @@ impl Watch {
         }
     }
 
-    /// Where it is: after the last event that [`next`](Self::next) returned. `None` if the mesh was left before
-    /// it began, and in a standalone mesh.
+    /// Returns the position just after the last event that [`next`](Self::next) returned.
+    ///
+    /// Returns `None` in a standalone mesh, or if the peer left the mesh before the watch started.
     #[must_use]
     pub fn cursor(&self) -> Option<&Cursor> {
         self.order.cursor()

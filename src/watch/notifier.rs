@@ -1,12 +1,11 @@
-//! Wakes the watchers that wait, on a thread that does nothing else.
+//! Wakes waiting watchers and delivers their log pages from a dedicated thread.
 //!
-//! In: a call of the loop, once there is something to read, and its answers to those who asked. Out: calls of
-//! wakers, one for each watcher that waits. With 10,000 of them that takes milliseconds, and a waker is code of
-//! the application, which may block. The loop pays for neither: it wakes one thread, and only if somebody
-//! waits. Calls that come while the thread is busy are one.
+//! Waking thousands of watchers is slow, and a waker is application code that may block. The event
+//! loop avoids both costs by waking only this thread, and only if a watcher is waiting.
+//! Notifications that arrive while the thread is busy are coalesced.
 //!
-//! No batch goes this way. Watchers that are woken late find in the channel what it still holds, and are told
-//! that they lag behind the rest.
+//! Batches do not pass through this thread. A watcher that is woken late reads what the broadcast
+//! channel still holds and learns that it lagged behind the rest.
 
 use std::mem;
 use std::sync::atomic::Ordering::{AcqRel, Release, SeqCst};

@@ -1,8 +1,7 @@
-//! The order in which one watcher is told: that of each stream, without holes and without repeats.
+//! Per-watcher sequencing: delivers each stream in order, without gaps or duplicates.
 //!
-//! In: what the loop tells to all watchers, as it is applied, and pages out of its log. Out: events, and
-//! what to ask for. Nothing is held here that comes too early: it lies in the loop's log and is asked for
-//! when what precedes it has been applied.
+//! Merges live batches with pages from the repair log. There is no reorder buffer: a batch that
+//! arrives early is skipped and requested from the log once its predecessors have been applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! What a watcher asks the loop, and the answer out of the node's log.
+//! Paged reads from the repair log, with which watchers catch up.
 //!
-//! In: how far the watcher was told of each stream. Out: what is applied beyond, in the order of each
-//! stream, a page at a time; and, where the log has it no more, that it is missing. The log is the only
-//! buffer: a watcher that is slow, resumes, or was told of something before what precedes it reads there.
+//! A request gives the watcher's position in each stream. The response is a page of the applied
+//! records beyond it, in sequence order, and the ranges that the log has evicted. The log is the
+//! only buffer for watchers that fall behind, resume or see a gap.
 
 use std::sync::Arc;
 use std::time::Duration;

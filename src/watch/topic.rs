@@ -1,4 +1,4 @@
-//! Topics: records by what they do, where they are from, and their namespace.
+//! AMQP-style topic patterns, which match records by type, region and namespace.
 
 use thiserror::Error;
 use weft_proto::wire::record::RecordKind;
@@ -7,10 +7,11 @@ const INVALIDATION: &str = "invalidation";
 const REPLICATION: &str = "replication";
 const MESSAGE: &str = "message";
 
-/// The text is no pattern of topics.
+/// The error returned by [`WatchFilter::topic`](super::WatchFilter::topic) for an invalid pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "{0:?} is no topic: write invalidation, replication or message, a region and a namespace, with dots between them; * is any word, and # the rest"
+    "invalid topic pattern {0:?}: expected TYPE.REGION.NAMESPACE, where TYPE is invalidation, \
+     replication or message; * matches one word and a final # matches the rest"
 )]
 pub struct InvalidTopic(String);
 

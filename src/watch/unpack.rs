@@ -1,4 +1,4 @@
-//! Makes what watchers read of what a node gives out, or has in its log.
+//! Decodes live and logged protocol batches into the batches that watchers receive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Linux: `recvmmsg` with joined datagrams (GRO) by `quinn-udp`, `sendmmsg` with split ones (GSO)
-//! by hand, because `quinn-udp` sends to one destination per call.
+//! Linux batched I/O: `recvmmsg` with GRO through `quinn-udp`, and `sendmmsg` with GSO.
+//!
+//! Sending is implemented here because `quinn-udp` sends to only one destination per call.
 
 use std::{
     fs, io,

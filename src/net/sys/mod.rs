@@ -1,7 +1,7 @@
-//! What is asked of the operating system, and the only unsafe code of `net`.
+//! Operating system bindings, which contain all the unsafe code in `net`.
 //!
-//! [`Path`] sends and receives, natively or portably; the functions set options that `socket2` does
-//! not know. All of it is stateless but for the native receive path's memory of the socket.
+//! [`Path`] selects native or portable I/O, and the functions set socket options that `socket2`
+//! lacks. Only the native receive path keeps per-socket state.
 
 use std::{
     io::{self, PipeReader, PipeWriter, Read as _, Write as _},

@@ -1,6 +1,6 @@
-//! One system call per datagram, for systems without better and for comparison on those with.
+//! Portable I/O with one system call per datagram, used as a fallback and as a baseline.
 //!
-//! The options are those every system has; what a system lacks is left as it is.
+//! Only socket options that all platforms support are set; the others keep their defaults.
 
 use std::io;
 
