@@ -223,7 +223,7 @@ impl Supervisor {
             let contact_at = self.contact_at();
             tokio::select! {
                 result = &mut died => {
-                    break Ended::Died(result.err().map_or_else(|| "the task exited".to_owned(), |e| e.to_string()));
+                    break Ended::Died(result.err().map_or_else(|| "task ended".to_owned(), |e| e.to_string()));
                 }
                 section = self.inbox.recv() => match section {
                     Some((from, section)) => self.read(from, &section, &messages),

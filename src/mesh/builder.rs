@@ -157,7 +157,7 @@ impl MeshBuilder {
     /// A seed has one of these forms:
     ///
     /// - `ip:port` or `[ipv6]:port`.
-    /// - `host:port`. All addresses of the name are used, and it is resolved again every 30 seconds.
+    /// - `host:port`. All of its addresses are used, and it is resolved again every 30 seconds.
     /// - `file:PATH`. The file lists one seed per line and is read again every 30 seconds.
     ///
     /// Call this once per seed; up to 256 are used. Seeds do not have to be running yet.
@@ -234,7 +234,7 @@ impl MeshBuilder {
     ///
     /// Call this up to four times to build a keyring. The first key encrypts outgoing packets and
     /// all keys are accepted on incoming ones, so keys can be rotated one peer at a time. Generate
-    /// a key with [`new_key`](crate::new_key), or parse a [`Key`] from its text form. To rotate keys
+    /// a key with [`new_key`](crate::new_key), or parse a [`Key`] from text. To rotate keys
     /// without a restart, see [`Mesh::add_key`].
     ///
     /// # Examples
@@ -360,7 +360,7 @@ impl MeshBuilder {
         self
     }
 
-    /// Prepares a warm restart from a snapshot that [`Cache::save_to`](crate::Cache::save_to) wrote.
+    /// Prepares a warm restart from a [`Cache::save_to`](crate::Cache::save_to) snapshot.
     ///
     /// The peer fetches the records published since the snapshot was saved, so that
     /// [`Cache::restore_from`](crate::Cache::restore_from) can skip the entries that have been

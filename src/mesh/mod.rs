@@ -557,7 +557,7 @@ impl Mesh {
         }
     }
 
-    /// Publishes `message` under `key` to [watchers](Self::watch) on every peer, including this one.
+    /// Publishes `message` under `key` to [watchers](Self::watch) on all peers, including this one.
     ///
     /// A message is not cached and does not invalidate anything. It is sent when the returned
     /// [`Message`] is awaited, or completed with [`try_now`](Message::try_now) or

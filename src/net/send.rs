@@ -132,7 +132,7 @@ impl UdpPort {
                     if is_suspect {
                         self.may_split.store(false, Relaxed);
                         let local = self.local;
-                        log::info!(%local, "UDP segmentation offload is unavailable; sending without it");
+                        log::info!(%local, "UDP segmentation offload is unavailable");
                     }
                     self.tally.sent(progress.took(&plan, taken));
                 }

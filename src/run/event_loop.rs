@@ -204,7 +204,7 @@ impl EventLoop {
             Command::Forget(peer, answer) => {
                 let forgotten = self.peer.node.forget_peer(moment, &peer);
                 if forgotten > 0 {
-                    log::warn!(%peer, forgotten, "peer forgotten on request; the horizon stops waiting for it");
+                    log::warn!(%peer, forgotten, "peer forgotten by an operator");
                     self.view_stale = true;
                 }
                 // The caller may have stopped waiting.

@@ -45,9 +45,7 @@ impl Watchers {
         let (cause, reason) = match flush.reason {
             FlushReason::Joined => (FlushCause::Joined, "joined".to_owned()),
             FlushReason::Away => {
-                log::warn!(
-                    "flushed all caches: peers were out of contact for too long to recover missed records"
-                );
+                log::warn!("flushed all caches: peers were out of contact for too long");
                 (FlushCause::Away, "away".to_owned())
             }
             FlushReason::GoneShards(range)
@@ -56,7 +54,7 @@ impl Watchers {
                 let (origin, lo, hi) = (range.origin, range.lo.0, range.hi.0);
                 let dropped = describe(&flush.whole);
                 let reason = format!("gone: {origin} {lo}..={hi}: {dropped}");
-                log::warn!(%origin, lo, hi, dropped, "flushed cache entries: no peer has the missing records");
+                log::warn!(%origin, lo, hi, dropped, "flushed caches: records are unrecoverable");
                 let (peer, boot) = (origin.peer.0, origin.boot.0);
                 let origin = self.unpacker.name_of(node, origin.peer).to_string();
                 (FlushCause::Gone { origin, peer, boot, from: lo, to: hi }, reason)

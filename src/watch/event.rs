@@ -120,7 +120,7 @@ pub enum FlushCause {
     /// A watcher also receives this when it resumes from a cursor that is older than this process,
     /// because it may have missed records from peers that were gone before this one started.
     Joined,
-    /// This peer, or a peer that it reconnected to, was out of contact for so long (12 hours) that
+    /// This peer, or a peer that it reconnected to, was out of contact for 12 hours, after which
     /// records may have been discarded unnoticed.
     Away,
     /// No peer has this range of records any more.
