@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Two regions on this machine, with two gateways each: one gateway is killed and the link is cut while keys are
-# invalidated, and in the end both regions must have dropped the same ones.
+# Demonstrates gateway failover between two regions on this machine, with two gateways each.
+# Kills one gateway and interrupts the link while keys are being invalidated, then checks that both
+# regions applied the same invalidations.
 #
-#   scripts/demo-regions.sh          builds weft in release mode, and shows it in half a minute
-#   scripts/demo-regions.sh PROGRAM  with a weft that is built already
+#   scripts/demo-regions.sh          build weft in release mode and run the demo (about 30 s)
+#   scripts/demo-regions.sh PROGRAM  use an existing weft binary
 #
-# All processes are on free ports of loopback and end with this one. Exit codes: 0 nothing lost, 1 something was lost, 4 it
-# could not be shown.
+# All processes use free loopback ports and are stopped when the script exits.
+# Exit codes: 0 nothing lost, 1 invalidations were lost, 4 the demo could not run.
 set -euo pipefail
 
 keys=20000
@@ -28,27 +29,27 @@ trap end EXIT
 
 fail() { printf 'demo-regions: %s\n' "$*" >&2; exit 4; }
 
-# until WHAT COMMAND...: 30 seconds at most.
+# until_done WHAT COMMAND...: retries COMMAND until it succeeds, for up to 30 seconds.
 until_done() {
   local what=$1 deadline=$((SECONDS + 30))
   shift
   until "$@" > /dev/null 2>&1; do
-    ((SECONDS < deadline)) || fail "$what does not happen"
+    ((SECONDS < deadline)) || fail "timed out waiting for $what"
     sleep 0.1
   done
 }
 
-# logged NAME PATTERN: what an agent's log says first.
+# logged NAME PATTERN: prints the first match in an agent's log.
 logged() { grep -oPm1 "$2" "$dir/$1.log"; }
 
-# agent NAME REGION FLAGS...
+# agent NAME REGION FLAGS...: starts an agent and records its HTTP address.
 agent() {
   local name=$1 region=$2
   shift 2
   "$weft" agent --name "$name" --region "$region" --separate-regions --bind 127.0.0.1:0 --http 127.0.0.1:0 "$@" \
     2> "$dir/$name.log" &
   pids[$name]=$!
-  until_done "the start of $name" logged "$name" 'http="\K[^"]+'
+  until_done "$name to start" logged "$name" 'http="\K[^"]+'
   http[$name]=$(logged "$name" 'http="\K[^"]+')
 }
 
@@ -59,43 +60,43 @@ connected() { "$weft" regions --agent "${http[$1]}" | grep -q "^$2 *2 .* connect
 (umask 077 && "$weft" keys new > "$dir/link.key" 2> /dev/null)
 carries=(--carry users --link-key-file "$dir/link.key")
 
-echo "starting two regions of three peers each; two of them are gateways ..."
+echo "starting two regions of three peers, with two gateways each ..."
 agent us-1 us --link eu --gateway 127.0.0.1:0 "${carries[@]}"
 agent us-2 us --link eu --gateway 127.0.0.1:0 "${carries[@]}" --seed "$(mesh us-1)"
 agent us-3 us --seed "$(mesh us-1)"
-until_done "the start of the gateways" eval 'gateway us-1 && gateway us-2'
+until_done "the gateways to start" eval 'gateway us-1 && gateway us-2'
 links=(--link "us=$(gateway us-1)" --link "us=$(gateway us-2)")
 agent eu-1 eu "${links[@]}" "${carries[@]}"
 agent eu-2 eu "${links[@]}" "${carries[@]}" --seed "$(mesh eu-1)"
 agent eu-3 eu --seed "$(mesh eu-1)"
-until_done "the link" eval 'connected eu-3 us && connected us-3 eu'
+until_done "the link to connect" eval 'connected eu-3 us && connected us-3 eu'
 
 for name in eu-3 us-3; do
   "$weft" watch -n users --agent "${http[$name]}" > "$dir/$name.seen" 2> "$dir/$name.watch" &
   pids[watch-$name]=$!
-  until_done "the watch" grep -q watching "$dir/$name.watch"
+  until_done "the watch to start" grep -q watching "$dir/$name.watch"
 done
 
 is_cut() { "$weft" regions --agent "${http[us-3]}" | grep -q 'not connected'; }
 imports() { "$weft" status --agent "${http[$1]}" | grep -q 'connected, imports'; }
 importer=us-1 other=us-2
 imports us-1 || { importer=us-2 other=us-1; }
-echo "invalidating $keys keys in eu ..."
+echo "invalidating $keys keys in region eu ..."
 for ((part = 0; part < 20; part++)); do
   case $part in
     5)
-      echo "killing $importer, by which us hears of eu"
+      echo "killing $importer, the gateway that imports from eu"
       kill -9 "${pids[$importer]}"
       wait "${pids[$importer]}" 2> /dev/null || true
       ;;
     12)
-      echo "cutting the link: both gateways of eu hang"
+      echo "interrupting the link: suspending both eu gateways"
       kill -STOP "${pids[eu-1]}" "${pids[eu-2]}"
-      until_done "the cut" is_cut
+      until_done "the link to go down" is_cut
       ;;
     16)
       "$weft" regions --agent "${http[us-3]}"
-      echo "they go on, and dial again"
+      echo "resuming the eu gateways, which will reconnect"
       kill -CONT "${pids[eu-1]}" "${pids[eu-2]}"
       ;;
   esac
@@ -103,11 +104,11 @@ for ((part = 0; part < 20; part++)); do
     | "$weft" invalidate -n users --stdin --agent "${http[eu-3]}" > "$dir/published"
   sleep 0.2
 done
-until_done "that us has everything" "$weft" op --wait applied --agent "${http[eu-3]}"
+until_done "region us to apply all invalidations" "$weft" op --wait applied --agent "${http[eu-3]}"
 
 dropped() { grep -o ' key #[0-9a-f]*' "$dir/$1.seen" | sort -u; }
 has_seen_all() { (($(dropped "$1" | wc -l) >= keys)); }
-until_done "that the watchers have seen it" has_seen_all eu-3
+until_done "the watcher to report all keys" has_seen_all eu-3
 for ((look = 0; look < 50; look++)); do
   if has_seen_all us-3; then break; fi
   sleep 0.1
@@ -116,7 +117,7 @@ missing=$(comm -23 <(dropped eu-3) <(dropped us-3) | wc -l)
 "$weft" regions --agent "${http[us-3]}"
 echo
 if ((missing > 0)); then
-  echo "$missing of $keys keys are LOST: us has not dropped them"
+  echo "$missing of $keys invalidations were LOST: region us did not apply them"
   exit 1
 fi
-echo "nothing lost: all $keys keys that eu has dropped are dropped in us, where $other took over"
+echo "nothing lost: region us applied all $keys invalidations from eu after failover to $other"

@@ -1,6 +1,6 @@
-//! What a peer can ask the gateways of its region: how old others are here, and whether something has arrived.
+//! Requests from a peer to its region's gateways: replication lag, token arrival and link control.
 //!
-//! In: questions of applications. Out: answers of the gateway that knows, and horizons that are kept up for as long as somebody looks.
+//! A [`RegionHorizon`] is maintained by a task that polls the gateways for as long as it is in use.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -47,15 +47,23 @@ pub(crate) fn any_asks(bytes: &[u8]) {
     }
 }
 
-/// What a peer knows of other regions, from the gateways of its own. Made by [`Mesh::regions`].
+/// A handle for querying and controlling this region's view of other regions.
+///
+/// Created by [`Mesh::regions`]. It works on any peer, by sending requests to the gateways of the
+/// peer's own region.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # async fn example(mesh: weft::Mesh) -> Result<(), Box<dyn std::error::Error>> {
 /// # use std::time::Duration;
 /// let regions = mesh.regions().await?;
 /// let horizon = regions.horizon(["us", "ap"])?;
-/// let users = mesh.cache_builder::<String>("users").max_staleness_across(&horizon, Duration::from_secs(5)).build()?;
-/// println!("what came from there is at most {:?} old", horizon.age());
+/// let users = mesh
+///     .cache_builder::<String>("users")
+///     .max_staleness_across(&horizon, Duration::from_secs(5))
+///     .build()?;
+/// println!("us and ap lag by at most {:?}", horizon.age());
 /// # drop(users); Ok(()) }
 /// ```
 #[derive(Clone)]
@@ -65,24 +73,28 @@ pub struct Regions {
     runtime: Handle,
 }
 
-/// Another region, as this one sees it.
+/// The state of a remote region, as returned by [`Regions::list`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KnownRegion {
-    /// Its name.
+    /// The name of the remote region.
     pub region: String,
-    /// Gateways of this region that are connected with it.
+    /// The number of local gateways that are connected to it.
     pub gateways: usize,
-    /// How old what came from there may be; `None` while that is not known.
+    /// An upper bound on its replication lag, or `None` while that is unknown.
     pub age: Option<Duration>,
-    /// The region by which its records come, where there is no link with it now.
+    /// The neighbouring region that relays its records, if there is no working direct link.
     pub via: Option<String>,
-    /// Whether this region takes in nothing from there: see [`Regions::pause`].
+    /// Whether importing from it is [paused](Regions::pause).
     pub is_paused: bool,
 }
 
-/// Up to which moment everything that was published in some other regions is applied here. It is kept up for as long as this exists, or a
-/// cache that [depends on it](crate::CacheBuilder::max_staleness_across).
+/// A freshness watermark for a set of remote regions.
+///
+/// Every record published in those regions before the watermark has been applied at this peer.
+/// Created by [`Regions::horizon`]. A background task updates it every 250 ms for as long as this
+/// value, a clone, or a cache that [uses it](crate::CacheBuilder::max_staleness_across) exists.
+#[doc(alias = "watermark")]
 #[derive(Clone)]
 pub struct RegionHorizon {
     pub(crate) horizon: Arc<Horizon>,
@@ -90,10 +102,14 @@ pub struct RegionHorizon {
 }
 
 impl Mesh {
-    /// What can be known here of other regions. Needs [gateways](crate::Gateway) in this one, and to be called in a tokio runtime.
+    /// Returns a handle for querying and waiting on other regions.
+    ///
+    /// This region needs at least one [`Gateway`](crate::Gateway), on any peer. Must be called
+    /// within a tokio runtime.
     ///
     /// # Errors
-    /// [`ReplicatedError`]: this peer can't hold what gateways say.
+    /// Returns [`ReplicatedError`] if this peer cannot open the replicated namespace in which
+    /// gateways share their state.
     pub async fn regions(&self) -> Result<Regions, ReplicatedError> {
         Ok(Regions::new(self, Known::open(self).await?))
     }
@@ -104,10 +120,12 @@ impl Regions {
         Self { mesh: mesh.clone(), known, runtime: Handle::current() }
     }
 
-    /// How old what came from these regions may be, of the one that is furthest behind. Namespaces that no gateway carries don't count.
+    /// Returns a freshness watermark that follows whichever of `regions` is furthest behind.
+    ///
+    /// The watermark covers only namespaces that the gateways carry.
     ///
     /// # Errors
-    /// [`InvalidName`] when no region can have that name.
+    /// Returns [`InvalidName`] if a region name is empty or otherwise invalid.
     pub fn horizon(
         &self,
         regions: impl IntoIterator<Item = impl Into<String>>,
@@ -127,11 +145,15 @@ impl Regions {
         Ok(RegionHorizon { horizon, mesh: self.mesh.clone() })
     }
 
-    /// Waits until all that a token of another region is about has arrived in this one. Returns a token of this region, for
-    /// [`get_at_least`](crate::Cache::get_at_least) at any of its peers.
+    /// Waits until the writes covered by another region's consistency token have arrived here.
+    ///
+    /// Returns a token for this region, which gives read-your-writes consistency when passed to
+    /// [`get_at_least`](crate::Cache::get_at_least) on any of its peers. A token from this region,
+    /// or one without a region, is returned unchanged. The two regions need a direct link.
     ///
     /// # Errors
-    /// [`Behind`] when that takes longer than `patience`, or no gateway here is connected with that region.
+    /// Returns [`Behind`] if the writes do not arrive within the timeout `patience`, which includes
+    /// the case that no local gateway is connected to the token's region.
     pub async fn arrived_here(
         &self,
         token: &ConsistencyToken,
@@ -147,7 +169,8 @@ impl Regions {
         self.insist::<String>(region, &asks, patience).await?.parse().map_err(|_| Behind)
     }
 
-    /// The other regions that this one has links with, or has had a way to within the last day.
+    /// Returns the names of the regions that are linked to this one, or were reachable from it
+    /// within the last 24 hours.
     #[must_use]
     pub fn names(&self) -> BTreeSet<String> {
         let gateways = self.known.gateways(&self.mesh, "").into_iter();
@@ -155,14 +178,14 @@ impl Regions {
         linked.chain(self.known.routes(&self.mesh).into_keys()).collect()
     }
 
-    /// The namespaces whose records cross: all that a gateway of this region carries.
+    /// Returns the namespaces that at least one live gateway of this region forwards.
     #[must_use]
     pub fn carried(&self) -> BTreeSet<String> {
         let gateways = self.known.gateways(&self.mesh, "").into_iter();
         gateways.flat_map(|gateway| gateway.links.carried).collect()
     }
 
-    /// The [other regions](Self::names), and how each of them is, as the gateways say.
+    /// Queries the gateways and returns the state of each [remote region](Self::names).
     pub async fn list(&self) -> Vec<KnownRegion> {
         let (gateways, routes) =
             (self.known.gateways(&self.mesh, ""), self.known.routes(&self.mesh));
@@ -180,20 +203,26 @@ impl Regions {
         join_all(known).await
     }
 
-    /// Has this region take in nothing from another one, or go on with that. Then it goes on where it was, and nothing is lost; what has left
-    /// the log of the other one by then is made up for, as after a cut of the link.
+    /// Pauses importing from `region` if `pauses` is true, and resumes it otherwise.
+    ///
+    /// The setting applies to this whole region, includes records relayed by `region`, and survives
+    /// gateway restarts. Importing resumes where it stopped. If records have left the remote log by
+    /// then, the carried namespaces are flushed, as after a long link outage.
     ///
     /// # Errors
-    /// [`ReplicatedError`]: the gateways can't be told.
+    /// Returns [`ReplicatedError`] if the setting cannot be written to the gateways' shared state.
     pub async fn pause(&self, region: &str, pauses: bool) -> Result<(), ReplicatedError> {
         self.known.pause(region, pauses).await
     }
 
-    /// Takes nothing for granted that came from a region: all that is carried is dropped in this one, and values that the meshes hold are
-    /// compared, in the background. For who doubts; what is known to be missing is made up for without it.
+    /// Forces a full resynchronisation with `region`.
+    ///
+    /// This flushes all carried namespaces in this region and starts anti-entropy for replicated
+    /// values in the background. Use it if you suspect an inconsistency. Gateways repair the gaps
+    /// they detect without it.
     ///
     /// # Errors
-    /// [`Behind`] when no gateway imports from there within `patience`.
+    /// Returns [`Behind`] if no gateway imports from `region` within the timeout `patience`.
     pub async fn resync(&self, region: &str, patience: Duration) -> Result<(), Behind> {
         self.insist::<bool>(region, &Asks::Resync(region), patience).await.map(drop)
     }
@@ -282,16 +311,22 @@ impl Regions {
 }
 
 impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
-    /// As [`max_staleness`](Self::max_staleness), and counts what is published in other regions too: a value is a miss unless it was
-    /// loaded less than this ago, or everything that was published there and here before is known to be applied.
+    /// Sets a staleness bound that also covers writes made in other regions.
+    ///
+    /// This extends [`max_staleness`](Self::max_staleness). A read is a miss unless the value was
+    /// loaded less than `max` ago, or every record published more than `max` ago, both here and in
+    /// `regions`, is known to be applied.
     pub fn max_staleness_across(self, regions: &RegionHorizon, max: Duration) -> Self {
         self.bounded_by(Arc::clone(&regions.horizon), max)
     }
 }
 
 impl RegionHorizon {
-    /// Everything that was published there so long ago is applied here. `None` while that is not known of all of them: no gateway here is
-    /// connected with one, or nothing has come from there yet. It grows while a link is cut.
+    /// Returns the replication lag: every record published in the tracked regions at least this
+    /// long ago has been applied at this peer.
+    ///
+    /// The lag grows while a link is down. Returns `None` until it is known for every tracked
+    /// region, for example if one has never been connected or has sent nothing yet.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
         let proven = self.horizon.proven();

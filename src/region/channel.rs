@@ -1,8 +1,9 @@
-//! A sealed connection between two gateways: frames in, frames out.
+//! An encrypted, framed TCP connection between two gateways.
 //!
-//! It begins with the names of both regions in clear, by which the one who is called finds the key of the link. Then both prove that
-//! they have it, by a handshake of the Noise protocol (`NNpsk0`), which covers the names too; whoever records it all can't read it
-//! later with the key.
+//! The dialling side sends both region names in plaintext, so that the listening side can select
+//! the link key. A Noise `NNpsk0` handshake then proves that both sides have the key, and
+//! authenticates the names. The handshake gives forward secrecy: recorded traffic cannot be
+//! decrypted later with the link key.
 
 use std::io;
 use std::sync::Arc;
@@ -94,16 +95,20 @@ pub(super) async fn accept(
     stream.read_exact(&mut head).await?;
     let (magic, len) = (&head[..MAGIC.len()], head[MAGIC.len()]);
     if magic != MAGIC {
-        return Err(bad("it is no gateway"));
+        return Err(bad("the remote side does not speak this version of the gateway protocol"));
     }
     let mut names = vec![0; len.into()];
     stream.read_exact(&mut names).await?;
     let names = String::from_utf8(names).map_err(bad)?;
-    let (other, meant) = names.split_once(' ').ok_or_else(|| bad("it names no region"))?;
+    let (other, meant) =
+        names.split_once(' ').ok_or_else(|| bad("the handshake does not name two regions"))?;
     if meant != own || other == own {
-        return Err(bad(format!("region {other:?} looks for {meant:?}")));
+        return Err(bad(format!(
+            "region {other:?} dialled region {meant:?}, but reached a gateway of {own:?}"
+        )));
     }
-    let key = key_of(other).ok_or_else(|| bad(format!("no link with region {other:?}")))?;
+    let key =
+        key_of(other).ok_or_else(|| bad(format!("no link to region {other:?} is configured")))?;
     let prologue = prologue(cluster, &names);
     let mut noise = builder(&key.of_link(), &prologue)?.build_responder().map_err(bad)?;
     read_handshake(&mut stream, &mut noise).await?;
@@ -131,9 +136,12 @@ async fn write_handshake(stream: &mut TcpStream, noise: &mut HandshakeState) -> 
 async fn read_handshake(stream: &mut TcpStream, noise: &mut HandshakeState) -> io::Result<()> {
     let mut message = [0; 256];
     let len = usize::from(stream.read_u16().await?);
-    let message = message.get_mut(..len).ok_or_else(|| bad("it is no handshake"))?;
+    let message = message.get_mut(..len).ok_or_else(|| bad("the handshake message is too long"))?;
     stream.read_exact(message).await?;
-    noise.read_message(message, &mut [0; 256]).map(drop).map_err(|_| bad("it has another key"))
+    noise
+        .read_message(message, &mut [0; 256])
+        .map(drop)
+        .map_err(|_| bad("handshake failed: the link key or cluster name differs"))
 }
 
 fn halves(stream: TcpStream, noise: HandshakeState) -> io::Result<(Sender, Receiver)> {
@@ -174,9 +182,7 @@ impl Receiver {
                 let begin = plain.len();
                 plain.resize(begin + message.len(), 0);
                 let len = self.noise.read_message(self.messages, &message, &mut plain[begin..]);
-                plain.truncate(
-                    begin + len.map_err(|_| bad("a message that was changed on its way"))?,
-                );
+                plain.truncate(begin + len.map_err(|_| bad("a message failed authentication"))?);
                 self.messages += 1;
                 continue;
             }

@@ -1,6 +1,6 @@
-//! Comparing the values that a mesh holds with those of another region.
+//! Anti-entropy for replicated namespaces between regions.
 //!
-//! In: a way to a gateway there that holds them too. Out: records for this mesh, until it has what the other one had.
+//! Compares a namespace with a remote gateway's replica and publishes the missing records locally.
 
 use std::io;
 

@@ -1,7 +1,8 @@
-//! What goes to another region: the records of this one, in the order of each stream.
+//! Export of records to a remote region, in the order of each stream.
 //!
-//! In: a watch, from the cursor on that the other region has. Out: frames. The mesh's log is the only buffer: a link that is slow or
-//! was cut reads on there, at this gateway or at any other.
+//! The exporter reads a watch from the remote region's cursor and encodes the records as frames.
+//! The mesh's log is the only buffer: a slow or reconnected link resumes from the log, at this
+//! gateway or any other.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;

@@ -1,4 +1,4 @@
-//! What gateways say to one another.
+//! Frames of the link protocol between gateways.
 
 use std::io;
 

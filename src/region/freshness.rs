@@ -1,11 +1,12 @@
-//! How old what came from another region may be.
+//! Cross-region freshness watermarks: the time before which all remote records have arrived.
 //!
-//! In: the time by a gateway's clock, and ages. Out: moments before which everything that was published elsewhere is here.
+//! Clocks of different hosts are never compared. A gateway sends its own clock reading to a remote
+//! gateway, which echoes it with the age of its horizon. Once the local gateway has imported every
+//! record preceding that response, it has a watermark on its own clock.
 //!
-//! No clocks are compared. A gateway tells another region's one the time by its own clock, and hears how old that one's horizon is: once
-//! it has taken in whatever comes before that answer, it knows of a moment of its own clock. In the same way a peer asks its gateways. An
-//! answer counts once the peer has reached the token in it, and its own horizon has passed that moment. The horizon alone would not do:
-//! it goes on when a gateway has died with records that nobody else has.
+//! A peer queries its gateways in the same way. It accepts a response once it has reached the
+//! consistency token in it and its own horizon has passed that time. The horizon alone is not
+//! enough, because it keeps advancing after a gateway crashes with records no other peer received.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};

@@ -1,8 +1,9 @@
-//! The gateway of a region: its links, and what goes over them.
+//! The gateway: configuration, startup and the state shared by its tasks.
 //!
-//! In: connections that are dialled and accepted. Out: one task for each, which sends what the other side wants, and publishes what it
-//! brings. Of the gateways of a region that are connected with another one, one imports from it ([`turns`]): the first in an order that
-//! all of them know. If two take themselves for that, records come twice, and nothing else happens.
+//! Each connection, dialled or accepted, runs as one task that exports the records the remote side
+//! requests and imports the records it receives. The gateways connected to a remote region elect
+//! one importer by rendezvous hashing ([`turns`]). The election only saves work: if two gateways
+//! import at once, records are applied twice, which is harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,34 +38,34 @@ mod inquiries;
 mod links;
 mod turns;
 
-/// Why a gateway did not start.
+/// The error returned when [`GatewayBuilder::start`] fails. No gateway is running afterwards.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum GatewayError {
-    /// A region's name can't be one.
+    /// A region name is invalid, or this peer has no region.
     #[error(transparent)]
     Name(#[from] InvalidName),
-    /// The port can't be listened at.
-    #[error("can't listen at {addr}")]
+    /// The listening address could not be bound.
+    #[error("cannot listen for gateway connections on {addr}")]
     Listen {
-        /// Where.
+        /// The address passed to [`GatewayBuilder::listen`].
         addr: SocketAddr,
-        /// Why.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// What gateways tell one another can't be held.
-    #[error("can't share what is known of other regions")]
+    /// The replicated namespace in which gateways share their state could not be opened.
+    #[error("cannot open the replicated namespace in which gateways share their state")]
     Known(#[from] ReplicatedError),
-    /// A link with the own region.
-    #[error("region {0:?} has a link with itself")]
+    /// A link names this peer's own region.
+    #[error("cannot link region {0:?} to itself; a link must name another region")]
     Itself(String),
-    /// An address to dial, and no link with that region.
-    #[error("there is no link with region {0:?}: it has no key")]
+    /// [`dial`](GatewayBuilder::dial) names a region that has no [`link`](GatewayBuilder::link).
+    #[error("cannot dial region {0:?}: it has no link key; configure a link to that region")]
     NoLink(String),
 }
 
-/// Sets up a gateway; from [`Gateway::builder`].
-#[must_use = "nothing happens before start()"]
+/// Configures a [`Gateway`]. Created by [`Gateway::builder`].
+#[must_use = "the gateway does not run until `start` is called"]
 #[derive(Debug)]
 pub struct GatewayBuilder {
     mesh: Mesh,
@@ -75,23 +76,40 @@ pub struct GatewayBuilder {
     source_lag: Duration,
 }
 
-/// A peer that connects its region with others. It ends when this is dropped.
+/// Forwards records between this peer's region and other regions.
+///
+/// Each region is a separate mesh, and all regions use the same cluster name. Records published in
+/// a [carried](GatewayBuilder::carry) namespace reach every other region; records in other
+/// namespaces never leave their region. If two regions have no direct link, or it is down, records
+/// are relayed through other regions.
+///
+/// The gateway stops when it is dropped. See `docs/guide/regions.md` for deployment advice.
+///
+/// # Failover
+///
+/// Run at least two gateways in each region. One of them imports from a given remote region, and
+/// another takes over if that gateway, its link or the remote gateway fails. Records published in
+/// the meantime are read from the remote mesh's log, through any of its gateways. If they have
+/// already left the log, the importing region flushes all carried namespaces.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
-/// let mesh = weft::Mesh::builder("shop").region("eu").separate_regions().seed("10.1.0.1").start().await?;
-/// let gateway = weft::Gateway::builder(&mesh).carry(["users", "prices"]);
-/// let gateway = gateway.link("us", key).dial("us", "gateway.us.example:7990").start().await?;
+/// let mesh = weft::Mesh::builder("shop")
+///     .region("eu")
+///     .separate_regions()
+///     .seed("10.1.0.1:7946")
+///     .start()
+///     .await?;
+/// let gateway = weft::Gateway::builder(&mesh)
+///     .carry(["users", "prices"])
+///     .link("us", key)
+///     .dial("us", "gateway.us.example:7990")
+///     .start()
+///     .await?;
 /// # drop(gateway); Ok(()) }
 /// ```
-///
-/// A region is a mesh of its own; all of them have one cluster name. What is published in one of the namespaces that gateways carry
-/// reaches all other regions, and what is published elsewhere leaves no region. Where two have no link with each other, or theirs is
-/// cut, it goes by way of others.
-///
-/// Start several gateways in each region. One of them imports, and the others take over when it, its link or the gateway at the other
-/// end is gone. What was published meanwhile is read from the logs of the mesh that published it, at any of its gateways. Records that
-/// left these are made up for: all of the carried namespaces is dropped.
 #[derive(Debug)]
 pub struct Gateway {
     inner: Arc<Inner>,
@@ -137,42 +155,60 @@ impl fmt::Debug for Inner {
 }
 
 impl GatewayBuilder {
-    /// Namespaces whose records go to other regions and come from there. All gateways name the same.
+    /// Adds namespaces whose records are forwarded to and from other regions. None by default.
+    ///
+    /// All gateways, in all regions, must carry the same namespaces.
+    #[doc(alias = "forward")]
     pub fn carry(mut self, namespaces: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.carries.extend(namespaces.into_iter().map(Into::into));
         self
     }
 
-    /// Connects with this region, whose gateways have the same key.
+    /// Adds a link to `region`, authenticated and encrypted with the pre-shared `key`.
+    ///
+    /// The gateways of that region must use the same key for their link to this region. One side
+    /// must also [`dial`](Self::dial), and the other must [`listen`](Self::listen).
     pub fn link(mut self, region: impl Into<String>, key: Key) -> Self {
         self.keys.insert(region.into(), key);
         self
     }
 
-    /// Where a gateway of a region is, as `host:port`; call it for each of them. One side of a link is enough.
+    /// Adds the `host:port` address of a gateway in `region` to connect to.
+    ///
+    /// Call this once for each remote gateway. Only one side of a link needs to dial, because
+    /// records flow in both directions. The host name is resolved again on every attempt.
+    #[doc(alias = "connect")]
     pub fn dial(mut self, region: impl Into<String>, addr: impl Into<String>) -> Self {
         self.dials.entry(region.into()).or_default().push(addr.into());
         self
     }
 
-    /// Lets gateways of other regions connect here, over TCP.
+    /// Accepts TCP connections from other regions' gateways on `addr`.
+    ///
+    /// By default the gateway does not listen.
     pub const fn listen(mut self, addr: SocketAddr) -> Self {
         self.listen = Some(addr);
         self
     }
 
-    /// How much later a change reaches the sources that this region reads than those of others, at most: where they are replicas, say.
-    /// What came from other regions is then dropped once more after that time, since a peer may have loaded the old row meanwhile.
-    /// Nothing unless set.
+    /// Sets the maximum replication lag of this region's databases. Zero by default.
+    ///
+    /// An invalidation can arrive from another region before a local database replica has the
+    /// change, so a peer may load and cache the old row. With a non-zero lag, the gateway applies
+    /// each imported invalidation a second time after `lag`. Set it on every gateway of the region.
+    #[doc(alias = "replication_lag")]
     pub const fn source_lag(mut self, lag: Duration) -> Self {
         self.source_lag = lag;
         self
     }
 
-    /// Starts it. It runs as tasks of the tokio runtime that this is called in.
+    /// Starts the gateway as background tasks on the current tokio runtime.
+    ///
+    /// This does not wait for links to connect. Use [`Gateway::status`] to check them.
     ///
     /// # Errors
-    /// [`GatewayError`].
+    /// Returns [`GatewayError`] if a region name or link is invalid, the listening address cannot
+    /// be bound, or the gateways' shared state cannot be opened.
     pub async fn start(self) -> Result<Gateway, GatewayError> {
         let Self { mesh, carries, listen, keys, dials, source_lag } = self;
         let region = mesh.status().region;
@@ -248,7 +284,7 @@ impl GatewayBuilder {
 }
 
 impl Gateway {
-    /// Sets up a gateway of the region that this peer is in.
+    /// Returns a builder for a gateway of the region that `mesh` belongs to.
     pub fn builder(mesh: &Mesh) -> GatewayBuilder {
         GatewayBuilder {
             mesh: mesh.clone(),
@@ -260,13 +296,13 @@ impl Gateway {
         }
     }
 
-    /// Where other gateways connect, if it listens.
+    /// Returns the bound listening address, or `None` if the gateway does not listen.
     #[must_use]
     pub const fn addr(&self) -> Option<SocketAddr> {
         self.addr
     }
 
-    /// What it has done, and how its links are.
+    /// Returns the gateway's counters and the state of its links.
     #[must_use]
     pub fn status(&self) -> GatewayStatus {
         self.inner.status()

@@ -1,8 +1,8 @@
-//! What comes from another region: its records, published here once more.
+//! Import of a remote region's records into the local mesh.
 //!
-//! In: frames. Out: records in this gateway's own stream, which say where they came from, so that they don't leave this region again;
-//! and how far the other region's streams are in it. That is noted after the records before it were published, and read only where
-//! they are applied: so whoever goes on from there leaves nothing out.
+//! The importer republishes records in its own stream, tagged with the regions they have passed
+//! through to prevent loops. It checkpoints the remote cursor after publishing the preceding
+//! records. A successor uses a checkpoint only after applying them, so failover skips nothing.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const POSITIONS_APART: Duration = Duration::from_secs(1);
 /// The only target of records that pass through a region.
 const NOBODY: PeerId = PeerId(0);
 /// Why namespaces are dropped.
-const MISSING: &str = "records of another region are not to be had any more";
+const MISSING: &str = "records from a remote region are no longer available";
 
 fn outgoing(namespace: &Namespace, kind: RecordKind, note: &Arc<Note>) -> Outgoing {
     Outgoing {

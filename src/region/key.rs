@@ -1,20 +1,24 @@
-//! Keys that say where they are from, for programs that pass them around as text.
+//! Cache keys with origin labels, for applications that pass keys around as text.
 
 use std::fmt;
 use std::str::FromStr;
 
 use thiserror::Error;
 
-/// A key and its namespace, with three labels that say where it is from: `cluster:region:partition:namespace:key`.
+/// A cache key with its namespace and three origin labels.
 ///
-/// The labels are the application's, and may be empty. Only namespace and key say what is invalidated: they mean the same in all regions.
+/// The text form is `cluster:region:partition:namespace:key`, where only the key may contain
+/// colons. The application chooses the labels, and they may be empty. Labels do not affect
+/// invalidation: the namespace and key alone identify an entry, in every region.
+///
+/// # Examples
 ///
 /// ```
 /// # fn main() -> Result<(), weft::InvalidFederatedKey> {
-/// let ann = weft::FederatedKey::new("users", "user:7")?.with_cluster("eu-1")?.with_region("eu")?;
-/// assert_eq!(ann.global_key(), "eu-1:eu::users:user:7");
-/// assert_eq!(ann.local_key(), "users:user:7");
-/// assert_eq!(ann.global_key().parse(), Ok(ann));
+/// let key = weft::FederatedKey::new("users", "user:7")?.with_cluster("eu-1")?.with_region("eu")?;
+/// assert_eq!(key.global_key(), "eu-1:eu::users:user:7");
+/// assert_eq!(key.local_key(), "users:user:7");
+/// assert_eq!(key.global_key().parse(), Ok(key));
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -26,10 +30,11 @@ pub struct FederatedKey {
     key: String,
 }
 
-/// It could not be read back as a [`FederatedKey`].
+/// The error returned when a [`FederatedKey`] cannot be built or parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "{0:?} does not fit cluster:region:partition:namespace:key, where only the key may have colons"
+    "invalid federated key or part {0:?}: expected cluster:region:partition:namespace:key, \
+     with colons allowed only in the key"
 )]
 pub struct InvalidFederatedKey(String);
 
@@ -38,64 +43,64 @@ fn part(text: &str) -> Result<String, InvalidFederatedKey> {
 }
 
 impl FederatedKey {
-    /// Without labels.
+    /// Creates a key with empty labels.
     ///
     /// # Errors
-    /// When the namespace has a colon.
+    /// Returns [`InvalidFederatedKey`] if `namespace` contains a colon.
     pub fn new(namespace: &str, key: &str) -> Result<Self, InvalidFederatedKey> {
         let [cluster, region, partition] = Default::default();
         Ok(Self { cluster, region, partition, namespace: part(namespace)?, key: key.into() })
     }
 
-    /// The same key, of another cluster.
+    /// Sets the cluster label.
     ///
     /// # Errors
-    /// When that has a colon.
+    /// Returns [`InvalidFederatedKey`] if `cluster` contains a colon.
     pub fn with_cluster(self, cluster: &str) -> Result<Self, InvalidFederatedKey> {
         Ok(Self { cluster: part(cluster)?, ..self })
     }
 
-    /// The same key, of another region.
+    /// Sets the region label.
     ///
     /// # Errors
-    /// When that has a colon.
+    /// Returns [`InvalidFederatedKey`] if `region` contains a colon.
     pub fn with_region(self, region: &str) -> Result<Self, InvalidFederatedKey> {
         Ok(Self { region: part(region)?, ..self })
     }
 
-    /// The same key, of another partition.
+    /// Sets the partition label.
     ///
     /// # Errors
-    /// When that has a colon.
+    /// Returns [`InvalidFederatedKey`] if `partition` contains a colon.
     pub fn with_partition(self, partition: &str) -> Result<Self, InvalidFederatedKey> {
         Ok(Self { partition: part(partition)?, ..self })
     }
 
-    /// Cluster, region and partition.
+    /// Returns the cluster, region and partition labels, in that order.
     #[must_use]
     pub fn labels(&self) -> [&str; 3] {
         [&self.cluster, &self.region, &self.partition]
     }
 
-    /// The name of its cache.
+    /// Returns the namespace, which is the name of the key's cache.
     #[must_use]
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// The key in that cache.
+    /// Returns the key within its namespace.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// All five parts.
+    /// Returns the full text form, `cluster:region:partition:namespace:key`.
     #[must_use]
     pub fn global_key(&self) -> String {
         self.to_string()
     }
 
-    /// `namespace:key`.
+    /// Returns the text form without labels, `namespace:key`.
     #[must_use]
     pub fn local_key(&self) -> String {
         format!("{}:{}", self.namespace, self.key)

@@ -1,7 +1,8 @@
-//! What the gateways of one region tell one another, in values that their mesh holds.
+//! State shared by the gateways of one region, stored in a replicated namespace.
 //!
-//! In: what each says of itself, and of the regions that it is connected with. Out: for all peers of the region, which gateways there are
-//! and in which order they take their turns, by which regions others are reached, how far each is, and what is paused.
+//! Each gateway publishes its links and the routes its neighbours advertise. From these, any peer
+//! can derive the live gateways, their election order and the route to each region. The namespace
+//! also stores import cursors and paused links.
 
 use std::array::from_fn;
 use std::cmp::Reverse;

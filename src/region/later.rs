@@ -1,7 +1,8 @@
-//! What came from another region, until the sources of this one have caught up with it.
+//! Delay queue that repeats imported invalidations after the database replication lag.
 //!
-//! In: frames as they arrive. Out: the same ones, so much later, also when their link has ended meanwhile. What a peer loads until then may
-//! be the row from before the change, and nothing would invalidate it again.
+//! Until the local database replica has caught up, a peer can load the old row, and no later record
+//! would invalidate it. Frames are therefore applied a second time after the lag, even if their
+//! link has closed in the meantime.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,27 +1,28 @@
-//! Regions: meshes of their own, whose gateways carry records between them.
+//! Cross-region replication: gateways that forward records between independent meshes.
 //!
-//! In: what a region publishes, read from its log by a watch with a cursor. Out: the same records in other regions. Cursors mean the
-//! same at every peer of the region that wrote them, so any of its gateways can go on for any other; and how far a region has come is
-//! held by its own gateways.
+//! An exporting gateway reads its region's record log through a watch with a cursor, and an
+//! importing gateway republishes those records in its own mesh. A cursor is valid at every peer of
+//! the region that issued it, so any gateway there can resume for any other. The importing region
+//! stores its cursors in a replicated namespace that its gateways share.
 //!
-//! | file | what it holds |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `gateway` | [`Gateway`]: its links, and which gateway imports |
-//! | `channel` | one sealed connection |
-//! | `frame` | what is said on it |
-//! | `export` | from the mesh's log into frames |
-//! | `import` | from frames into the mesh |
-//! | `known` | what the gateways of a region tell one another |
-//! | `routes` | by which regions others are reached |
-//! | `asking` | [`Regions`]: what a peer can ask its gateways |
-//! | `operation` | [`Wait`]: until a write has come so far in other regions |
-//! | `progress` | how far that is, and who lacks it |
-//! | `key` | keys that say where they are from |
-//! | `freshness` | how old what came from another region may be |
-//! | `values` | what is said of values that a mesh holds |
-//! | `comparing` | what two regions hold, until it is the same |
-//! | `later` | what is done again when the sources here have caught up |
-//! | `status` | what a gateway shows of itself |
+//! | `gateway` | [`Gateway`]: links, and election of the importer |
+//! | `channel` | Encrypted TCP connection between two gateways |
+//! | `frame` | Link protocol frames |
+//! | `export` | Encodes the record log as frames |
+//! | `import` | Republishes received frames in the local mesh |
+//! | `known` | State shared by the gateways of a region |
+//! | `routes` | Path-vector routing between regions |
+//! | `asking` | [`Regions`]: requests from a peer to its gateways |
+//! | `operation` | [`Wait`]: waits for a write to reach other regions |
+//! | `progress` | Stages of a write, and the peers that have not applied it |
+//! | `key` | [`FederatedKey`]: keys with origin labels |
+//! | `freshness` | Cross-region freshness watermarks |
+//! | `values` | Export of replicated values |
+//! | `comparing` | Anti-entropy between regions |
+//! | `later` | Repeated invalidation for lagging database replicas |
+//! | `status` | Gateway status and metrics |
 
 mod asking;
 mod channel;
@@ -119,41 +120,44 @@ const fn only_drops(kind: RecordKind) -> bool {
     matches!(kind, Key | Cascade | Tag | Prefix | Pattern | Namespace)
 }
 
-/// Bugs on purpose, which the simulated regions have to show.
+/// Bugs that can be injected into gateways, to test the simulator's invariant checkers.
 #[cfg(feature = "planted")]
+#[doc(alias = "InjectedBugs")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
-    /// The cursor is told before the records that lead to it.
+    /// The exporter sends its cursor before the records that precede it.
     pub position_early: bool,
-    /// Records that are not to be had any more are passed over.
+    /// The exporter skips records that have left the log instead of requesting a flush.
     pub missing_ignored: bool,
-    /// It is said how fresh another region is before its records are.
+    /// The exporter reports its region's freshness before sending the records it depends on.
     pub fresh_early: bool,
-    /// Peers take a gateway's word before they have applied what it has.
+    /// A peer accepts a gateway's freshness report before applying the records it depends on.
     pub hasty: bool,
-    /// Who begins to get the records of a region through another one goes on where that one was.
+    /// After a route change, the importer resumes from a cursor that did not cover the rerouted
+    /// region.
     pub others_ignored: bool,
-    /// What is meant for some regions is dropped in all.
+    /// Invalidations scoped to some regions are applied in all regions.
     pub scopes_ignored: bool,
-    /// It passes through no other region.
+    /// Scoped records are not relayed through regions outside their scope.
     pub transit_refused: bool,
-    /// Values that are gone from a log are not compared.
+    /// Replicated values whose records have left the log do not trigger anti-entropy.
     pub lacks_ignored: bool,
-    /// What another region had seen counts as seen here before this one has its values.
+    /// A remote region's causal context is merged before its values have arrived.
     pub seen_early: bool,
-    /// Peers count as having applied what is imported, whatever they have.
+    /// Peers are reported as having applied imported records, whether or not they have.
     pub unasked: bool,
-    /// What a gateway says rests on its own stream, and not on those of the gateways before it.
+    /// A gateway's consistency token covers only its own stream, not those of earlier importers.
     pub own_head: bool,
-    /// A gateway goes on from what another one has noted before it has applied the records that lead there.
+    /// A gateway resumes from another gateway's cursor before applying the records preceding it.
     pub note_trusted: bool,
-    /// A gateway that is younger than a cursor does not say that it can't know what came and went before it.
+    /// A gateway that started after a cursor was issued does not report that it may have missed
+    /// short-lived writers.
     pub youth_untold: bool,
 }
 
 #[cfg(feature = "planted")]
 impl Planted {
-    /// None of them.
+    /// No injected bugs.
     pub const NONE: Self = Self {
         position_early: false,
         missing_ignored: false,

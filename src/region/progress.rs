@@ -1,7 +1,8 @@
-//! How far a write has come in another region, and how a gateway finds out who has applied it.
+//! Stages of a cross-region write, and the check for peers that have not applied it.
 //!
-//! In: the peers of a region. Out: those that lack something that was imported. Each is asked for a token: acknowledgements would tell
-//! of this gateway's stream alone, and the write may be in that of a gateway before it.
+//! The importing gateway asks each peer whether it has reached a consistency token.
+//! Acknowledgements would not be enough: they cover only this gateway's stream, and the write may
+//! be in the stream of an earlier importer.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,24 +22,27 @@ pub(super) const INQUIRY_BYTES_MAX: usize = 4_096;
 /// Peers that an answer names, of each kind.
 pub(super) const NAMED_MAX: usize = 16;
 
-/// How far a write has come on its way to another region. Each stage includes those before it.
+/// How far a write has propagated towards another region.
+///
+/// Stages are ordered, and each implies the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(clippy::exhaustive_enums, reason = "there is nothing after the last")]
 pub enum Stage {
-    /// It is published in its own region.
+    /// The writer has published the write in its own region.
     Sent,
-    /// A gateway of its own region has it.
+    /// A gateway in the writer's region has received the write.
     Exported,
-    /// A gateway of the other region has published it there.
+    /// A gateway in the remote region has republished the write there.
     Imported,
-    /// Each peer that this gateway takes for live has applied it, or dropped what it may have touched.
+    /// Every peer that the remote gateway considers live has applied the write, or has flushed the
+    /// entries it could affect.
     Applied,
 }
 
-/// The text is no [`Stage`].
+/// The error returned when a string is not the name of a [`Stage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a stage is sent, exported, imported or applied")]
+#[error("invalid stage: expected sent, exported, imported or applied")]
 pub struct InvalidStage;
 
 impl fmt::Display for Stage {
@@ -61,15 +65,17 @@ impl FromStr for Stage {
     }
 }
 
-/// What is known of a write in one region.
+/// The progress of a write in one remote region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Progress {
-    /// It has come so far at least.
+    /// The latest stage the write is known to have reached.
     pub stage: Stage,
-    /// Live peers there that were asked, and have not said that they have applied it; 16 at most.
+    /// Live peers in that region that were asked and have not confirmed the write (at most 16).
     pub laggards: Vec<String>,
-    /// Peers that count as down there, for which nobody waits; 16 at most. One that is only cut off applies it when it is back.
+    /// Peers in that region that are considered down and are not waited for (at most 16).
+    ///
+    /// A peer that is only partitioned applies the write when it reconnects.
     pub down: Vec<String>,
 }
 

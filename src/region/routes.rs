@@ -1,7 +1,7 @@
-//! By which regions the records of others come that have no link with this one.
+//! Path-vector routing between regions.
 //!
-//! In: with whom this region is connected, and how these reach others. Out: a way to each region, the shortest there is. None leads
-//! through a region twice, and none through this one.
+//! Each neighbour advertises its paths to other regions, and this region picks the shortest path to
+//! each. Paths that repeat a region or pass through this one are rejected, so routes have no loops.
 
 use std::collections::{BTreeMap, BTreeSet};
 

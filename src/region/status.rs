@@ -1,44 +1,53 @@
-//! What a gateway shows of itself.
+//! Gateway status and metrics.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use crate::coherence::Figure;
 
-/// What a gateway has done with another region.
+/// The state of a gateway's link to one remote region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RegionStatus {
-    /// The other region's name.
+    /// The name of the remote region.
     pub region: String,
-    /// Connections with its gateways.
+    /// The number of open connections to that region's gateways.
     pub connections: usize,
-    /// Whether this gateway publishes here what comes from there.
+    /// Whether this gateway currently imports from that region.
     pub imports: bool,
-    /// Whether this region takes in nothing from there: see [`Regions::pause`](crate::Regions::pause).
+    /// Whether importing from that region is [paused](crate::Regions::pause).
     pub is_paused: bool,
-    /// How old what comes from there may be: everything that was published there so long ago is published here. It grows where nobody
-    /// imports any more. `None` where another gateway imports, or nothing is known yet.
+    /// The replication lag: every record published in that region at least this long ago has been
+    /// republished here.
+    ///
+    /// The lag grows while no gateway imports. `None` if another gateway imports, or if the lag is
+    /// not known yet.
     pub age: Option<Duration>,
-    /// Whether a gateway there carries other namespaces than this one. What only one of the two carries does not cross.
+    /// Whether a remote gateway carries a different set of namespaces than this one.
+    ///
+    /// A namespace that only one of the two carries is not forwarded.
     pub carries_others: bool,
-    /// What the last try to connect came to, where this gateway dials and has no connection.
+    /// Why the last connection attempt failed, if this gateway dials and is not connected.
     pub trouble: Option<String>,
 }
 
-/// What a gateway has done since it began.
+/// A gateway's counters since it started, and the state of its links.
+///
+/// Returned by [`Gateway::status`](crate::Gateway::status).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GatewayStatus {
-    /// Records sent to other regions, once for each.
+    /// The number of records sent to other regions, counted once per destination.
     pub exported: u64,
-    /// Records of other regions that were published here.
+    /// The number of records from other regions that were republished here.
     pub imported: u64,
-    /// How often namespaces were dropped because records were missing.
+    /// The number of times namespaces were flushed because remote records were missing.
     pub cleared: u64,
-    /// Each region that it has a link with.
+    /// One entry for each linked region.
     pub regions: Vec<RegionStatus>,
-    /// Live gateways of this region that carry other namespaces than this one. All have to carry the same.
+    /// The names of live gateways in this region that carry a different set of namespaces.
+    ///
+    /// Any entry indicates a misconfiguration: all gateways must carry the same namespaces.
     pub unlike: Vec<String>,
 }
 
@@ -55,16 +64,16 @@ impl GatewayStatus {
         let cut = regions.iter().filter(|region| region.connections == 0).count();
         let mut figures = vec![
             ("weft_gateway_exported_total", *exported, "Records sent to other regions."),
-            ("weft_gateway_imported_total", *imported, "Records of other regions."),
+            ("weft_gateway_imported_total", *imported, "Records imported from other regions."),
             (
                 "weft_gateway_cleared_total",
                 *cleared,
-                "Times that records of other regions were missing.",
+                "Flushes caused by missing records from other regions.",
             ),
             (
                 "weft_gateway_links_cut",
                 cut as u64,
-                "Regions that this gateway has a link with, and no connection now.",
+                "Linked regions to which this gateway has no connection.",
             ),
         ];
         if let Some(age) = regions.iter().filter_map(|region| region.age).max() {
@@ -72,7 +81,7 @@ impl GatewayStatus {
             figures.push((
                 "weft_gateway_behind_milliseconds",
                 age,
-                "How old what this gateway has from the region that is furthest behind may be.",
+                "Upper bound on the replication lag of the region that is furthest behind.",
             ));
         }
         figures

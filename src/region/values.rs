@@ -1,7 +1,8 @@
-//! What is said of values that the mesh holds, on its way to another region.
+//! Export of replicated values to another region.
 //!
-//! In: the records of each stream, in their order. Out: the same for another mesh, where they have other numbers: so each says which it is
-//! here. What the log has no more is not told; then the gateways [compare](super::gateway) what they hold.
+//! The importing mesh gives records new sequence numbers, so each exported record carries its
+//! original writer and sequence number. Records that have left the log are not exported; the
+//! [gateways](super::gateway) recover those values by anti-entropy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What a gateway says of freshness: to those of other regions, and to the peers of its own.
+//! Freshness and consistency-token requests, from remote gateways and from local peers.
 //!
-//! In: the time by another gateway's clock, tokens, questions of peers. Out: promises that an exporter keeps once all is said that was
-//! published before, and ages.
+//! The response to a remote gateway is queued behind all records published before it, so receiving
+//! it proves that those records have arrived. Local peers are given the resulting lag.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,7 +1,7 @@
-//! When a gateway compares the values that its mesh holds with those of another region, and with whom.
+//! Scheduling of anti-entropy between regions.
 //!
-//! In: names of namespaces of which something may be missing here. Out: questions on the link, by the one who imports over it; any gateway
-//! that holds the namespace answers.
+//! When a replicated namespace may be missing values, the importing gateway runs an anti-entropy
+//! round over its link. Any remote gateway that replicates the namespace can respond.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -108,7 +108,12 @@ impl Inner {
                 match compared.map_err(io::Error::other)? {
                     Compared::Same(count @ 1..) => {
                         let (region, namespace) = (from.region.clone(), name);
-                        log::info!(%region, namespace, count, "its values were compared with those here, and so many records were missing");
+                        log::info!(
+                            %region,
+                            namespace,
+                            count,
+                            "anti-entropy with the remote region recovered missing records"
+                        );
                     }
                     Compared::InPart | Compared::NotHeld => drop(plan.left.insert(name)),
                     Compared::Same(0) | Compared::Disagree => {}

@@ -1,7 +1,7 @@
-//! One connection with a gateway of another region, as all who use it see it.
+//! Shared state of one connection to a remote gateway.
 //!
-//! In: frames to be said at once, and promises: frames that are said when all is that was published before. Out: to who waits for what the
-//! other side is to say, that it has said it.
+//! Frames are sent either immediately or as *promises*: barriers that are sent only after every
+//! record published before them. The connection also matches responses to pending requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

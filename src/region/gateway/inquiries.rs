@@ -1,7 +1,8 @@
-//! How an inquiry follows a write from gateway to gateway.
+//! Progress requests, which follow a write from gateway to gateway.
 //!
-//! In: inquiries of peers here, and of other regions. Out: the same on each link that carries the writer's records on, behind them; and
-//! in the region that is asked, the answer. Each region has those records by one way, so one copy of an inquiry arrives.
+//! A request is forwarded on every link that exports the writer's records, queued behind those
+//! records, and is answered in the target region. Each region receives the records by one route, so
+//! one copy of the request arrives.
 
 use std::io;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The connections of a gateway: those that it takes, those that it dials, and what is said on each.
+//! Gateway connections: accepting, dialling and frame dispatch.
 //!
-//! In: a listener, addresses of other regions' gateways, frames. Out: sessions, each a task that sends what the other side wants, and
-//! publishes here what that brings.
+//! Each connection runs as a session task that exports the records the remote gateway requests and
+//! republishes the records it receives.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::identity;
@@ -66,7 +66,7 @@ impl Inner {
                 accepted = listener.accept() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        log::warn!(%error, "no connection can be taken");
+                        log::warn!(%error, "cannot accept gateway connections; retrying");
                         sleep(DIAL_PAUSES[2]).await;
                         continue;
                     }
@@ -88,7 +88,7 @@ impl Inner {
                 accepted
                     .inspect_err(|error| {
                         let error = error.to_string();
-                        log::warn!(%from, error, "a connection was refused");
+                        log::warn!(%from, error, "refused a gateway connection");
                     })
                     .ok()
             }));
@@ -105,10 +105,13 @@ impl Inner {
                     if began.elapsed() >= LASTS {
                         (tries, said) = (0, String::new());
                     }
-                    ended.map_or_else(|error| error.to_string(), |()| "it has ended".to_owned())
+                    ended
+                        .map_or_else(|error| error.to_string(), |()| "connection closed".to_owned())
                 }
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    "it refused us, and its log says why: another key, region or cluster".to_owned()
+                    "the remote gateway refused the handshake; check the link key, region and \
+                     cluster name, or see its log"
+                        .to_owned()
                 }
                 Err(error) => error.to_string(),
             };
@@ -116,7 +119,7 @@ impl Inner {
             if said != why {
                 said.clone_from(&why);
                 let (region, addr) = (region.clone(), addr.clone());
-                log::warn!(region, addr, why, "no link");
+                log::warn!(region, addr, why, "no link to remote gateway; retrying");
             }
             sleep(DIAL_PAUSES[tries.min(DIAL_PAUSES.len() - 1)]).await;
             tries += 1;
@@ -149,7 +152,9 @@ impl Inner {
         let region = Label::new(region).map_err(io::Error::other)?;
         let with = |session: &&Session| session.region == region;
         if self.sessions().values().filter(with).count() >= SESSIONS_MAX {
-            return Err(io::Error::other("too many connections with this region"));
+            return Err(io::Error::other(format!(
+                "too many connections to this region (limit {SESSIONS_MAX})"
+            )));
         }
         let connection = Arc::new(Connection::new(sender));
         let (inner, of, own) = (Arc::clone(&self), region.clone(), Arc::clone(&connection));
@@ -160,7 +165,9 @@ impl Inner {
         self.changed.notify_one();
         // Also when whoever waits here is dropped.
         let _ends = Ends { inner: &self, number };
-        talk.await.map_err(|_| io::Error::other("this side begins anew")).and_then(identity)
+        talk.await
+            .map_err(|_| io::Error::other("this gateway reset the connection"))
+            .and_then(identity)
     }
 
     async fn talk(
@@ -193,7 +200,9 @@ impl Inner {
                 Frame::Want { .. } if connection.is_enough.load(Relaxed) => {}
                 Frame::Want { after, others } => {
                     if connection.is_exporting.swap(true, Relaxed) {
-                        return Err(io::Error::other("it wants everything twice"));
+                        return Err(io::Error::other(
+                            "the remote gateway requested a second export",
+                        ));
                     }
                     // What can't be read is as good as none, and so is what a gateway noted that carried less.
                     let after = after.and_then(|text| self.carried.read_mark(text));
@@ -271,7 +280,11 @@ impl Inner {
             && !connection.carries_others.swap(true, Relaxed)
         {
             let region = from.region.clone();
-            log::warn!(%region, "its gateway carries other namespaces than this one: what only one of them carries does not cross");
+            log::warn!(
+                %region,
+                "remote gateway carries different namespaces; only those that both gateways carry \
+                 are forwarded"
+            );
         }
         if let Some(later) = later {
             later.add(bytes).await;
@@ -286,9 +299,17 @@ impl Inner {
             self.figures.cleared.fetch_add(1, Relaxed);
             let (region, names) = (from.region.clone(), names.join(" "));
             if connection.is_new.swap(false, Relaxed) {
-                log::info!(%region, names, "the first records of it: what was cached before is dropped, once");
+                log::info!(
+                    %region,
+                    names,
+                    "importing without a saved cursor; flushed the carried namespaces once"
+                );
             } else {
-                log::warn!(%region, names, "records of it are missing: what they may have touched is dropped");
+                log::warn!(
+                    %region,
+                    names,
+                    "records from the remote region are missing; flushed the affected namespaces"
+                );
             }
         } else {
             self.figures.imported.fetch_add(count as u64, Relaxed);

@@ -1,7 +1,7 @@
-//! Which gateway of a region imports from another one, and over which connection.
+//! Election and failover of the gateway that imports from each remote region.
 //!
-//! In: what the gateways of the region say of themselves in a namespace that the mesh holds. Out: one of them asks for records, and goes
-//! on where the one before it had come to. The others stay connected.
+//! Gateways advertise their links in a replicated namespace. The elected gateway requests records
+//! from the previous importer's cursor onwards. The others stay connected as standbys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -63,7 +63,8 @@ impl Inner {
                 let gateways = now_unlike.join(" ");
                 log::warn!(
                     gateways,
-                    "other gateways of this region carry other namespaces than this one: all have to carry the same"
+                    "other gateways in this region carry different namespaces; configure the same \
+                     namespaces on all gateways"
                 );
             }
             unlike = now_unlike;
@@ -89,7 +90,7 @@ impl Inner {
                     > SETTLES
                 {
                     changes.remove(&region);
-                    log::info!(%region, "the ways to other regions have changed");
+                    log::info!(%region, "routes to other regions changed; restarting the import");
                     importing.iter().for_each(|session| session.task.abort());
                     continue;
                 }
@@ -114,7 +115,7 @@ impl Inner {
                     tokio::spawn(async move { inner.begin_import(number, from, connection).await });
                 } else if !is_ours && importing {
                     let of = region.clone();
-                    log::info!(region = %of, "another gateway imports, or nobody is to");
+                    log::info!(region = %of, "stopped importing: paused, or another gateway took over");
                     // The other side may import over the same connection, which stays.
                     for session in
                         sessions.values_mut().filter(|one| one.region == region && one.imports)
@@ -149,7 +150,7 @@ impl Inner {
             let (region, is_new) = (from.region.clone(), position.is_none());
             connection.is_new.store(is_new, Relaxed);
             let through = from.others.clone();
-            log::info!(%region, ?through, is_new, "this gateway imports");
+            log::info!(%region, ?through, is_new, "started importing");
             let others = from.others.iter().map(Label::as_str).collect();
             // Another gateway may have taken over meanwhile.
             if !self.sessions().get(&number).is_some_and(|session| session.imports) {
