@@ -1,5 +1,6 @@
-//! `weft-sim`: simulated meshes by the thousand, each from one seed. Data goes to stdout and everything
-//! else to stderr.
+//! `weft-sim`: the command-line driver of the deterministic simulator.
+//!
+//! Results go to stdout; progress and diagnostics go to stderr.
 
 mod output;
 mod picture;
@@ -25,7 +26,9 @@ use crate::output::{BROKEN, FAILED, Format};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Play meshes in virtual time, with everything going wrong that can; exit 1 if a promise breaks.
+/// Simulate Weft meshes under random faults and check their invariants.
+///
+/// Each run is derived from one seed and uses virtual time, so it can be replayed exactly.
 #[derive(Debug, Parser)]
 #[command(
     name = "weft-sim",
@@ -33,19 +36,19 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
     max_term_width = 100,
     after_long_help = "\
 Examples:
-  weft-sim                                   a hundred runs
-  weft-sim --seeds 100000 --output json      many
-  weft-sim --seeds 1 --from 4711             one again, exactly
-  weft-sim --plant fence-off --seeds 32      a bug on purpose: exit 1 when it is found
-  weft-sim plants                            one after another: exit 1 when one is not
-  weft-sim regions --seeds 1000              two meshes with gateways between them
-  weft-sim scale --peers 5,50,500            what a mesh costs as it grows
+  weft-sim                                   Run 100 random seeds
+  weft-sim --seeds 100000 --output json      Run 100,000 seeds and print JSON
+  weft-sim --seeds 1 --from 4711             Replay seed 4711
+  weft-sim --plant fence-off --seeds 32      Inject a bug; exit 1 if it is detected
+  weft-sim plants                            Inject each bug in turn; exit 1 if one is missed
+  weft-sim regions --seeds 1000              Simulate regions joined by gateways
+  weft-sim scale --peers 5,50,500            Measure cost by mesh size
 
 Exit codes:
-  0    every promise held
-  1    one was broken
-  2    the command line can't be understood
-  4    it could not be played or written",
+  0    All checks passed
+  1    A check failed
+  2    Invalid command line
+  4    The simulation could not start, or its output could not be written",
     args_conflicts_with_subcommands = true
 )]
 struct Args {
@@ -53,10 +56,10 @@ struct Args {
     other: Option<Other>,
     #[command(flatten)]
     runs: SeedArgs,
-    /// Switch off one mechanism in all peers, to see that it is noticed
+    /// Inject the named bug into all peers, and stop when it is detected
     #[arg(long, value_name = "MECHANISM", value_parser = plant)]
     plant: Option<Plant>,
-    /// How to print the result
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Table)]
     output: Format,
 }
@@ -64,17 +67,17 @@ struct Args {
 /// Which runs are played.
 #[derive(Debug, clap::Args)]
 struct SeedArgs {
-    /// Runs to play
+    /// Number of consecutive seeds to run
     #[arg(long, default_value_t = 100, value_name = "N",
           value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// The first seed; a fresh one each time unless given
+    /// First seed (random by default)
     #[arg(long, value_name = "SEED")]
     from: Option<u64>,
-    /// Begin no run after so many minutes
+    /// Time limit, after which no new run starts
     #[arg(long, value_name = "MINUTES", value_parser = clap::value_parser!(u64).range(1..))]
     minutes: Option<u64>,
-    /// Runs at a time; one for each core unless given
+    /// Number of parallel runs (one per core by default)
     #[arg(long, value_name = "N",
           value_parser = RangedU64ValueParser::<usize>::new().range(1..=1_024))]
     threads: Option<usize>,
@@ -96,16 +99,15 @@ impl SeedArgs {
 /// What can be played beside random runs.
 #[derive(Debug, Subcommand)]
 enum Other {
-    /// Measure what meshes of several sizes cost, idle and under load; figures in virtual time.
+    /// Measure the cost of meshes of several sizes, idle and under load
     Scale(scale::ScaleArgs),
-    /// Play two to four regions with gateways between them; exit 1 if a cache is out of date in the end.
+    /// Simulate two to four regions joined by gateways; exit 1 if an invariant is violated
     Regions(regions::RegionsArgs),
-    /// Switch off one mechanism after another, here and in regions; exit 1 if one is not missed.
+    /// Inject each bug in turn, in meshes and regions; exit 1 if one goes undetected
     Plants,
-    /// Give a peer one lone record after another, so that callgrind can count what that costs it:
-    /// see scripts/receiver-cost.sh
+    /// Deliver single records to one peer for profiling (see scripts/receiver-cost.sh)
     Receive {
-        /// How many
+        /// Number of records to deliver
         #[arg(long, default_value_t = 10_000, value_name = "N")]
         records: u32,
     },
@@ -114,7 +116,7 @@ enum Other {
 fn plant(text: &str) -> Result<Plant, String> {
     Plant::ALL.into_iter().find(|plant| plant.name() == text).ok_or_else(|| {
         let names: Vec<&str> = Plant::ALL.iter().map(|plant| plant.name()).collect();
-        format!("{text:?} is none of {}", names.join(", "))
+        format!("unknown bug {text:?}; expected one of {}", names.join(", "))
     })
 }
 
@@ -215,7 +217,9 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
 /// Below 2^32, so that people can read it out.
 fn fresh_seed() -> anyhow::Result<u64> {
     let mut bytes = [0; 4];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("no randomness: {error}"))?;
+    getrandom::fill(&mut bytes).map_err(|error| {
+        anyhow::anyhow!("cannot generate a random seed: {error}; pass one with --from")
+    })?;
     Ok(u32::from_le_bytes(bytes).into())
 }
 
@@ -227,7 +231,7 @@ fn explain(seed: u64) {
     writeln!(text, "{} peers, {} keys, {multicast}", plan.peers, plan.keys).ok();
     for fault in &plan.faults {
         let (from, to) = (fault.from.as_secs_f64(), fault.to.as_secs_f64());
-        writeln!(text, "{from:9.4} s to {to:9.4} s of the load: {:?}", fault.kind).ok();
+        writeln!(text, "{from:9.4} s to {to:9.4} s into the workload: {:?}", fault.kind).ok();
     }
     // Nobody is left to tell when stderr is closed.
     drop(std::io::stderr().write_all(text.as_bytes()));

@@ -1,4 +1,4 @@
-//! What the process prints and exits with.
+//! Output formats and exit codes.
 
 use std::io::{self, Write as _};
 
@@ -12,9 +12,9 @@ pub(crate) const FAILED: u8 = 4;
 /// How a result is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable table
     Table,
-    /// For programs: one document, on one line.
+    /// One JSON document on a single line
     Json,
 }
 

@@ -1,6 +1,6 @@
-//! Figures by size of the mesh, as one SVG: a panel above the other, a line for each figure.
+//! SVG line charts of measurements by mesh size, stacked vertically.
 //!
-//! In: points. Out: text. Across: peers, logarithmic. Up: from zero, linear.
+//! The x axis shows peers on a logarithmic scale. The y axis is linear and starts at zero.
 
 use std::fmt::Write as _;
 

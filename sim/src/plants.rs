@@ -1,4 +1,4 @@
-//! `weft-sim plants`: one bug on purpose after another, each of which the judge has to notice.
+//! `weft-sim plants`: injects each bug in turn and verifies that the invariant checkers detect it.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `weft-sim regions`: two to four regions at a time, whose gateways and links end at any moment.
+//! `weft-sim regions`: simulates two to four regions whose gateways and links fail at random.
 
 use std::process::ExitCode;
 use std::sync::atomic::AtomicU64;
@@ -16,17 +16,19 @@ use crate::{SeedArgs, complain};
 pub(crate) struct RegionsArgs {
     #[command(flatten)]
     runs: SeedArgs,
-    /// Short runs of small regions, in which no packet is lost
+    /// Use short runs of small regions without packet loss
     #[arg(long)]
     small: bool,
-    /// Switch off one mechanism in all gateways, to see that it is noticed
+    /// Inject the named bug into all gateways, and stop when it is detected
     #[arg(long, value_name = "MECHANISM", value_parser = plant)]
     plant: Option<(&'static str, Planted)>,
 }
 
 fn plant(text: &str) -> Result<(&'static str, Planted), String> {
     let named = PLANTS.into_iter().find(|(name, _)| *name == text);
-    named.ok_or_else(|| format!("{text:?} is none of {}", PLANTS.map(|(name, _)| name).join(", ")))
+    named.ok_or_else(|| {
+        format!("unknown bug {text:?}; expected one of {}", PLANTS.map(|(name, _)| name).join(", "))
+    })
 }
 
 pub(crate) fn run(args: &RegionsArgs) -> anyhow::Result<ExitCode> {
@@ -48,6 +50,6 @@ pub(crate) fn run(args: &RegionsArgs) -> anyhow::Result<ExitCode> {
     let options = if name.is_empty() { String::new() } else { format!(" --plant {name}") };
     complain(&failed, if args.small { "regions --small " } else { "regions " }, &options);
     let played = played.into_inner();
-    output::write(&format!("{played} runs of regions, {} failed\n", failed.len()))?;
+    output::write(&format!("{played} multi-region runs, {} failed\n", failed.len()))?;
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
 }

@@ -1,4 +1,4 @@
-//! `weft-sim scale`: what a mesh costs as it grows, as a table, JSON, or a picture.
+//! `weft-sim scale`: reports the cost of a mesh by size, as a table, JSON or an SVG chart.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -25,21 +25,23 @@ const PACKETS_MOST: f64 = 2.2;
 
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
-    /// Sizes of idle meshes; 1,000 peers take about a gigabyte, and memory grows with the square.
-    /// Above 1,000 they have no key, and take less than half
+    /// Sizes of the idle meshes to measure
+    ///
+    /// Memory grows quadratically; 1,000 peers need about 1 GB. Meshes of more than 1,000 peers run
+    /// unencrypted, which needs less than half the memory.
     #[arg(long, value_delimiter = ',', default_values_t = [5, 50, 500], value_name = "N,...",
           value_parser = RangedU64ValueParser::<usize>::new().range(3..=8_192))]
     peers: Vec<usize>,
-    /// The size of a mesh under load: 1,000 batches a second, 1 % loss; without a key above 1,000
+    /// Also measure a mesh of this size at 1,000 batches per second and 1% packet loss
     #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(3..=8_192))]
     loaded: Option<usize>,
-    /// What everything is drawn from
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Write a picture of the idle meshes there, as SVG
+    /// Write an SVG chart of the idle measurements to this file
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
-    /// How to print the result
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Table)]
     output: Format,
 }
@@ -170,7 +172,7 @@ fn document(seed: u64, idle: &[Idle], loaded: Option<&Loaded>) -> Document {
 
 fn table(idle: &[Idle], loaded: Option<&Loaded>) -> String {
     let mut text = String::from(
-        "An idle peer, each second, and its mesh\n\
+        "Idle mesh (packets, bytes and steps are per peer per second)\n\
          peers  key  packets     bytes    steps  windows    log  lag p50  lag p99  crash seen  by all\n",
     );
     for row in idle {
@@ -203,12 +205,12 @@ fn write_loaded(row: &Loaded, text: &mut String) {
     let [p50, p99] = row.horizon_lag.map(|lag| lag.as_secs_f64());
     writeln!(
         text,
-        "\n{} peers, key: {}, {} batches at 1,000 a second, 1 % loss\n\
-         reached at first try      {:>10.3} %\n\
-         packets, peer and batch   {:>10.2}\n\
+        "\n{} peers, encrypted: {}, {} batches at 1,000 per second, 1% loss\n\
+         delivered without repair  {:>10.3} %\n\
+         packets per delivery      {:>10.2}\n\
          horizon lag, p50 and p99  {p50:>10.2} s {p99:.2} s\n\
-         everybody has everything  {:>10}\n\
-         other packets, a second   {:>10.1}",
+         all batches delivered     {:>10}\n\
+         other packets per second  {:>10.1}",
         row.peers,
         key(row.sealed),
         row.batches,
@@ -230,7 +232,7 @@ fn panels(idle: &[Idle]) -> Vec<Panel> {
     };
     vec![
         Panel {
-            title: "An idle peer, each second",
+            title: "Cost per idle peer per second",
             lines: vec![
                 line("packets", &|row| row.packets),
                 line("bytes / 100", &|row| row.bytes / 100.0),
@@ -238,7 +240,7 @@ fn panels(idle: &[Idle]) -> Vec<Panel> {
             ],
         },
         Panel {
-            title: "Seconds",
+            title: "Horizon lag and crash detection (seconds)",
             lines: vec![
                 line("lag, p50", &|row| row.horizon_lag[0].as_secs_f64()),
                 line("lag, p99", &|row| row.horizon_lag[1].as_secs_f64()),

@@ -1,4 +1,4 @@
-//! What the applications of simulated peers call beside their caches: as [`Mesh`](crate::Mesh) has it, without one.
+//! Simulated equivalents of the [`Mesh`](crate::Mesh) methods that do not belong to a cache.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,20 +12,22 @@ use crate::coherence::{
 };
 
 impl Sim {
-    /// A namespace that a peer holds, as [`Mesh::replicated`](crate::Mesh::replicated) and `open` give it, but at once: it may
-    /// have nothing yet.
+    /// Opens a replicated namespace at a peer, with a size limit of `limit` bytes.
+    ///
+    /// Unlike opening one through [`Mesh::replicated`](crate::Mesh::replicated), this does not wait
+    /// for the replica to synchronise, so it may have no values yet.
     ///
     /// # Panics
-    /// When the name is not valid.
+    /// Panics if the namespace cannot be opened, for example because the name is invalid.
     pub fn replicated(&mut self, at: PeerAt, name: &str, limit: usize) -> Replicated<Vec<u8>> {
         let open = |builder: ReplicatedBuilder<_>| builder.limit_bytes(limit).begin();
-        self.hold(at, name, Raw, open).expect("a valid namespace")
+        self.hold(at, name, Raw, open).expect("cannot open the replicated namespace")
     }
 
-    /// The same, from a snapshot.
+    /// Opens a replicated namespace like [`Sim::replicated`], restoring the snapshot at `path`.
     ///
     /// # Errors
-    /// When that can't be taken up.
+    /// Returns [`ReplicatedError`] if the namespace cannot be opened or the snapshot restored.
     pub fn replicated_from(
         &mut self,
         at: PeerAt,
@@ -52,8 +54,10 @@ impl Sim {
         opened
     }
 
-    /// A token for everything published at a peer before, as [`Mesh::token`](crate::Mesh::token).
-    /// The future is done some time after the peer's next turn.
+    /// Requests a consistency token for everything a peer has published, like
+    /// [`Mesh::token`](crate::Mesh::token).
+    ///
+    /// The future needs the peer's event loop to run, so advance virtual time between polls.
     pub fn token(
         &self,
         at: PeerAt,
@@ -62,7 +66,7 @@ impl Sim {
         async move { requests.issue().await }
     }
 
-    /// Publishes a message at a peer, as [`Mesh::publish`](crate::Mesh::publish).
+    /// Publishes a message from a peer, like [`Mesh::publish`](crate::Mesh::publish).
     pub fn publish(
         &self,
         at: PeerAt,
@@ -74,7 +78,7 @@ impl Sim {
         Message::new(publisher, registry, namespace, key.as_ref(), message.as_ref())
     }
 
-    /// Waits until so many others have applied everything published at a peer before, as
+    /// Waits until `peers` other peers have applied everything this peer has published, like
     /// [`Mesh::acked`](crate::Mesh::acked).
     pub fn acked(&self, at: PeerAt, peers: usize) -> Acked<'static> {
         Acked::new(&self.processes[at.0].registry, Some(peers))

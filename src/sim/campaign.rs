@@ -1,4 +1,4 @@
-//! Many runs: seeds one after the other, spread over the machine's cores, counted together.
+//! Runs a range of seeds in parallel and aggregates the results.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,24 +17,23 @@ const FAILED_MAX: usize = 100;
 /// Ages of horizons are counted by milliseconds up to this many, all above together.
 const LAGS: usize = 10_000;
 
-/// Which seeds are played, and for how long.
+/// The range of seeds to run, and the conditions for stopping early.
 #[derive(Clone, Debug)]
 pub struct Seeds {
-    /// The first one.
+    /// The first seed.
     pub from: u64,
-    /// How many.
+    /// The number of consecutive seeds.
     pub count: u64,
-    /// No run begins later than this after the first.
+    /// The real time after which no new run starts, or `None` for no limit.
     pub most: Option<Duration>,
-    /// Runs at a time.
+    /// The number of runs to execute in parallel.
     pub threads: usize,
-    /// Whether the first failure ends it.
+    /// Whether to stop after the first failure.
     pub until_failure: bool,
 }
 
 impl Seeds {
-    /// Plays one after another, on as many threads as there are to be. `play` returns whether all was
-    /// well, and this whether it always was.
+    /// Calls `play` with each seed, in parallel, and returns whether every call returned true.
     pub fn play(&self, play: impl Fn(u64) -> bool + Sync) -> bool {
         let next = AtomicU64::new(0);
         let all_well = AtomicBool::new(true);
@@ -63,48 +62,48 @@ impl Seeds {
     }
 }
 
-/// A seed that failed.
+/// A seed whose run violated an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedSeed {
-    /// It.
+    /// The seed, which replays the run.
     pub seed: u64,
-    /// What was found.
+    /// A description of each violation.
     pub findings: Vec<String>,
 }
 
-/// Everything that was counted.
+/// The aggregated results of many runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CampaignResults {
-    /// Runs that were played to their end.
+    /// The number of completed runs.
     pub runs: u64,
-    /// Virtual time of all of them.
+    /// The total virtual time simulated.
     pub virtual_time: Duration,
-    /// Packets that arrived, and turns of peers.
+    /// The number of packet arrivals plus iterations of the peers' event loops.
     pub steps: u64,
-    /// Records published.
+    /// The number of records published.
     pub published: u64,
-    /// Entries that processes took back from those before them.
+    /// The number of cache entries restored from snapshots after restarts.
     pub restored: u64,
-    /// Records lost.
+    /// The number of records that a live peer neither applied nor covered with a flush.
     pub lost: u64,
-    /// Flushes of joiners, and of ranges that nobody had.
+    /// The number of flushes by joining peers, and of flushes caused by unrecoverable records.
     pub flushes: [u64; 2],
-    /// Hits older than a bound allows.
+    /// The number of cache hits that violated the staleness bound.
     pub bound_violations: u64,
-    /// Reads that saw the time before their token.
+    /// The number of reads that returned a value older than their consistency token.
     pub tokens_broken: u64,
     /// How old horizons were in meshes that were well: how often, by milliseconds.
     lags: Vec<u64>,
-    /// Hits older than what the peer had dropped.
+    /// The number of cache hits older than an invalidation that the peer had already applied.
     pub stale_fills: u64,
-    /// The longest time from mending until all was well.
+    /// The longest time a mesh took to converge after its faults were healed.
     pub healed_after_most: Duration,
-    /// Seeds that failed, ascending; a hundred at most.
+    /// The failed seeds in ascending order, at most 100.
     pub failed: Vec<FailedSeed>,
 }
 
 impl CampaignResults {
-    /// A horizon of a mesh that was well was younger than this in 99 of 100 looks.
+    /// Returns the 99th percentile of the horizon lag sampled in healthy meshes.
     #[must_use]
     pub fn horizon_lag_p99(&self) -> Duration {
         let looks: u64 = self.lags.iter().sum();
@@ -139,7 +138,7 @@ impl CampaignResults {
     }
 }
 
-/// Plays one seed. A broken promise of a peer about itself is a finding as well.
+/// Runs one seed, optionally with an injected bug. A panic is caught and reported as a finding.
 #[must_use]
 pub fn play(seed: u64, plant: Option<Plant>) -> Outcome {
     let mut plan = Plan { plant, ..Plan::new(seed) };
@@ -162,13 +161,14 @@ pub(super) fn caught<T>(run: impl FnOnce() -> T) -> Result<T, String> {
             .downcast_ref::<String>()
             .map(String::as_str)
             .or_else(|| panic.downcast_ref::<&str>().copied())
-            .unwrap_or("something that is no text");
+            .unwrap_or("non-string panic payload");
         format!("panicked: {text}")
     })
 }
 
-/// Plays random runs, all with a mechanism that is switched off if one is named. `progress` is told of each one, from the threads that
-/// play them.
+/// Runs all `seeds`, optionally with an injected bug, and aggregates the results.
+///
+/// The worker threads call `progress` with the running totals after each run.
 pub fn run(
     seeds: &Seeds,
     plant: Option<Plant>,

@@ -1,4 +1,4 @@
-//! What goes wrong in a run: kinds of fault, when each begins and ends, and what it does.
+//! Fault kinds and the random fault schedule of a run.
 
 use std::time::Duration;
 
@@ -7,48 +7,48 @@ use super::draw::Draw;
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A share of all packets is lost.
+    /// A fraction of all packets is lost.
     Loss,
-    /// Packets arrive twice.
+    /// Packets are duplicated.
     Doubles,
-    /// Packets are held back and overtaken.
+    /// Packets are delayed so that later ones overtake them.
     Reorder,
-    /// Some links are slow.
+    /// Some links have extra latency.
     Delay,
-    /// Packets arrive with a flipped bit.
+    /// Packets are delivered with one bit flipped.
     Damage,
-    /// Some links carry no large packets.
+    /// Some links silently drop large packets.
     Mtu,
-    /// The mesh falls into two parts.
+    /// The mesh is partitioned in two.
     Split,
-    /// One host hears nothing, or is heard by nobody.
+    /// One host can only send, or only receive.
     OneWay,
-    /// A split that comes and goes.
+    /// A partition repeatedly forms and heals.
     Flapping,
-    /// A process is stopped and goes on later.
+    /// A process is suspended and later resumed.
     Pause,
-    /// A process dies.
+    /// A process crashes.
     Crash,
-    /// A process dies and starts again under its name, on the same host or another.
+    /// A process crashes and restarts under the same name, on the same host or another.
     Restart,
-    /// Calendars are wrong and clocks run fast or slow.
+    /// Wall clocks are skewed and monotonic clocks drift.
     Clocks,
-    /// A peer takes its time for each datagram.
+    /// A peer processes each datagram slowly.
     SlowConsumer,
     /// Socket buffers and publish queues are tiny, and writes come in bursts.
     FullQueues,
     /// New peers join.
     Join,
-    /// Peers leave.
+    /// Peers leave gracefully.
     Leave,
-    /// The host of a running process gets another address.
+    /// The host of a running process gets a new address.
     Readdress,
-    /// A second process starts under the name of one that runs.
+    /// A second process starts with the name of a running one.
     Namesake,
 }
 
 impl FaultKind {
-    /// All of them.
+    /// All fault kinds.
     pub const ALL: [Self; 19] = [
         Self::Loss,
         Self::Doubles,
@@ -104,16 +104,16 @@ impl FaultKind {
     }
 }
 
-/// One fault of a run.
+/// One scheduled fault in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// What.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// From when, since the start of the run.
+    /// When the fault begins, relative to the start of the workload.
     pub from: Duration,
-    /// Until when.
+    /// When the fault ends, relative to the start of the workload.
     pub to: Duration,
-    /// Decides on everything else about it.
+    /// The seed from which the fault's remaining parameters are derived.
     pub seed: u64,
 }
 

@@ -337,7 +337,7 @@ impl Judge {
         if version < least {
             self.tokens_broken += 1;
             let key = key_text(key);
-            let text = format!("{at:?} served version {version} of {key} for a token of {least}");
+            let text = format!("{at:?} served {key} v{version} for a token requiring v{least}");
             self.find(sim, &text);
         }
     }
@@ -361,13 +361,13 @@ impl Judge {
             self.find(
                 sim,
                 &format!(
-                    "{at:?} served version {version} of {} after it had dropped all before {least}",
+                    "{at:?} served {} v{version} after invalidating versions below v{least}",
                     key_text(key)
                 ),
             );
         }
         if version > self.truth[key as usize] {
-            self.find(sim, &format!("{at:?} served version {version}, which nobody wrote"));
+            self.find(sim, &format!("{at:?} served version {version}, which was never written"));
         }
     }
 
@@ -378,7 +378,7 @@ impl Judge {
             self.stale += 1;
             let key = key_text(key);
             let text =
-                format!("{at:?} showed version {version} of {key} after it had to drop {least}");
+                format!("{at:?} served stale {key} v{version}; the oldest allowed is v{least}");
             self.find(sim, &text);
         }
     }
@@ -393,8 +393,7 @@ impl Judge {
     pub(super) fn loaded(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32, floor: u32) {
         if version < floor {
             let key = key_text(key);
-            let text =
-                format!("{at:?} loaded version {version} of {key} for a caller after {floor}");
+            let text = format!("{at:?} loaded {key} v{version} for a caller requiring v{floor}");
             self.find(sim, &text);
         }
     }
@@ -457,7 +456,7 @@ impl Judge {
         self.open(arrival);
         let head = self.streams.get(&arrival.origin).map_or(0, |writes| writes.len() as u64);
         if arrival.first.0 != head + 1 {
-            self.find(sim, &format!("{at:?} numbered {} after {head}", arrival.first.0));
+            self.find(sim, &format!("{at:?} issued record {} after {head}", arrival.first.0));
             return;
         }
         for place in 0..self.scratch.len() {
@@ -471,11 +470,11 @@ impl Judge {
             let pending = &mut self.known(at).pending;
             let next = pending.iter().position(|write| write.says.goes_ahead == goes_ahead);
             let Some(write) = next.and_then(|next| pending.remove(next)) else {
-                self.find(sim, &format!("{at:?} numbered a record that nobody published"));
+                self.find(sim, &format!("{at:?} issued a record that was never published"));
                 return;
             };
             if !self.is_record(write, self.scratch[place]) {
-                self.find(sim, &format!("{at:?} numbered another record than {:?}", write.what));
+                self.find(sim, &format!("{at:?} issued a record other than {:?}", write.what));
             }
             if let What::Key(..) = write.what {
                 self.publishes[write.publish].origin = arrival.origin;
@@ -497,7 +496,7 @@ impl Judge {
             let Some(write) = write.filter(|&write| self.is_record(write, self.scratch[place]))
             else {
                 let origin = arrival.origin;
-                self.find(sim, &format!("{at:?} applied {number} of {origin}, not as issued"));
+                self.find(sim, &format!("{at:?} applied an altered record {number} of {origin}"));
                 return;
             };
             match write.what {
@@ -561,7 +560,7 @@ impl Judge {
                     let missed = self.missed(known, writes, (lo, hi), Duration::MAX);
                     count += missed as u64;
                     if missed > 0 && first.is_none() {
-                        first = Some(format!("{at:?} lacks {lo}..={hi} of {origin}"));
+                        first = Some(format!("{at:?} is missing records {lo}..={hi} of {origin}"));
                     }
                 }
             }
@@ -570,7 +569,7 @@ impl Judge {
             let waiting = self.known[at.0].pending.len();
             count += waiting as u64;
             if waiting > 0 && first.is_none() {
-                first = Some(format!("{at:?} has not numbered {waiting} records"));
+                first = Some(format!("{at:?} has {waiting} records still queued"));
             }
         }
         (count, first)

@@ -63,11 +63,11 @@ impl Leases {
         since: Instant,
     ) -> Option<String> {
         let Some(life) = self.0.get(&(at, name.to_vec())) else {
-            return Some("a lease that was revoked, or never granted".to_owned());
+            return Some("a revoked or unknown lease".to_owned());
         };
         if life.until < sim.now() {
-            return Some(format!("a lease that nobody keeps alive, over at {:?}", life.until));
+            return Some(format!("a lease that expired at {:?}", life.until));
         }
-        (since < life.since).then(|| "a lease that has ended and begun anew since".to_owned())
+        (since < life.since).then(|| "an earlier grant of its lease".to_owned())
     }
 }

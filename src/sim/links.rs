@@ -1,35 +1,38 @@
-//! The network between hosts: what happens to a packet on its way.
+//! The network model: packet loss, duplication, corruption, latency, MTU and partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::draw::Draw;
 
-/// What all links do, unless a pair of hosts has its own.
+/// Network conditions that apply to all links between hosts.
+///
+/// Change them through [`Sim::links_mut`](super::Sim::links_mut). Probabilities range from 0 to 1,
+/// apply to each packet independently, and default to 0.
 #[derive(Clone, Debug)]
 pub struct Links {
-    /// Share of packets that are lost.
+    /// The probability that a packet is lost.
     pub loss: f64,
-    /// Share of packets that arrive twice.
+    /// The probability that a packet is delivered twice.
     pub doubled: f64,
-    /// Share of packets that arrive with a flipped bit.
+    /// The probability that a packet is delivered with one bit flipped.
     pub damaged: f64,
-    /// Share of packets that are held back by up to `held_by`.
+    /// The probability that a packet is delayed by up to `held_by`, so that later ones overtake it.
     pub held: f64,
-    /// See `held`.
+    /// The maximum extra delay of a packet selected by `held`. Zero by default.
     pub held_by: Duration,
-    /// Every packet takes this long,
+    /// The base one-way latency of every packet. 100 µs by default.
     pub delay: Duration,
-    /// and up to this much longer, drawn for each: packets overtake one another.
+    /// The maximum random latency added to each packet, which can reorder them. 50 µs by default.
     pub jitter: Duration,
-    /// UDP payloads larger than this vanish.
+    /// The largest UDP payload, in bytes. Larger packets are dropped silently. 1,472 by default.
     pub mtu: usize,
-    /// Whether the multicast group carries anything.
+    /// Whether multicast packets are delivered. False by default. Set it before starting peers.
     pub multicast: bool,
 }
 
 impl Default for Links {
-    /// A quiet local network without multicast.
+    /// Returns the conditions of a lossless local network without multicast.
     fn default() -> Self {
         Self {
             loss: 0.0,
@@ -45,12 +48,12 @@ impl Default for Links {
     }
 }
 
-/// What becomes of one packet.
+/// The network's decision for one packet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fate {
-    /// When its copies arrive, from now; none when it is lost.
+    /// The latency of each delivered copy. Both are `None` if the packet is lost.
     pub copies: [Option<Duration>; 2],
-    /// The bit that is flipped, by its place.
+    /// The index of the flipped bit, if the packet is corrupted.
     pub damaged: Option<usize>,
 }
 

@@ -1,20 +1,28 @@
-//! Whole meshes in one process and in virtual time: the real node, the real cache, and a network
-//! that loses, doubles, delays, cuts and damages packets. Everything is drawn from one seed.
+//! Deterministic simulation of whole meshes, in one process and in virtual time.
 //!
-//! In: a seed, peers, faults, and calls of an application. Out: what the peers did, the same bytes
-//! for the same seed, on any machine. No socket, no runtime, no thread, no clock.
+//! Simulated peers run the production protocol and cache code over a simulated network that can
+//! drop, duplicate, delay and corrupt packets, or partition hosts. There are no sockets, no async
+//! runtime and no real clock. All randomness comes from one seed, so a seed produces the same
+//! packets on every run and on every machine.
 //!
-//! [`Sim`] is for tests of your own code: start peers, use their caches, cut the network, let time
-//! pass. On top of it, [`scale`] measures what meshes cost as they grow. With the feature `planted`,
-//! `random_run` plays a random run with a judge that stands outside the peers, and `campaign` plays many;
-//! so Weft is tested itself.
+//! - [`Sim`] tests your own code: start peers, use their caches, inject faults and advance time.
+//!   See `docs/guide/testing.md`.
+//! - [`scale`] measures how the cost of a mesh grows with its size.
+//! - [`Pair`] isolates the cost of receiving one record, for profiling.
+//! - The `planted` feature adds Weft's own randomised tests. `random_run` runs one seed against
+//!   independent invariant checkers, `campaign` runs many seeds, and `regions` simulates meshes
+//!   joined by gateways. See `docs/simulator.md`.
+//!
+//! # Examples
+//!
+//! An invalidation arrives even though the network drops half of all packets:
 //!
 //! ```
 //! use std::time::Duration;
 //!
 //! let mut sim = weft::sim::Sim::new(7);
 //! let (a, b) = (sim.start("a"), sim.start("b"));
-//! sim.run_until("they have met", Duration::from_secs(5), |sim| sim.agree());
+//! sim.run_until("membership converges", Duration::from_secs(5), |sim| sim.agree());
 //!
 //! let (users_a, users_b) = (sim.cache::<u32>(a, "users"), sim.cache::<u32>(b, "users"));
 //! users_b.reserve("ann").fill(1);
@@ -23,18 +31,6 @@
 //! sim.run_for(Duration::from_secs(1));
 //! assert_eq!(users_b.get("ann"), None);
 //! ```
-//!
-//! | file | what it holds |
-//! | --- | --- |
-//! | `applications` | what they call beside their caches |
-//! | `clock` | a peer's clocks, with skew and drift |
-//! | `links` | what the network does to packets |
-//! | `options` | how a process starts, and what is told of it |
-//! | `pair` | two peers whose turns can be counted |
-//! | `process` | one peer: node, caches, queue, socket buffer |
-//! | `regions` | two meshes with gateways between them |
-//! | `wire` | packets under way, and the agenda |
-//! | `world` | [`Sim`]: the loop of events |
 
 mod applications;
 mod clock;

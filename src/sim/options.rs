@@ -1,4 +1,4 @@
-//! What a simulation is asked and what it tells: how a process starts, what peers did, totals.
+//! Process options, recorded events and counters of a simulation.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ use super::planted::Plant;
 #[cfg(feature = "planted")]
 use weft_proto::event::Marks;
 
-/// A process of a simulation: one lifetime of a peer.
+/// A handle to a simulated process. A restarted peer gets a new handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerAt(pub usize);
 
-/// What a peer did, for whoever watches from outside.
+/// An event at a simulated peer, recorded after [`Sim::watch`](super::Sim::watch) is called.
 #[derive(Clone, Debug)]
 pub enum Note {
-    /// Records of its own were numbered.
+    /// The peer assigned sequence numbers to records that it published.
     Issued(PeerAt, Arrival),
-    /// Records of another were applied to its caches.
+    /// The peer applied another peer's records to its caches.
     Applied(PeerAt, Arrival),
-    /// Its caches dropped what a flush, or a part of one, names.
+    /// The peer's caches performed a flush, or one step of a flush.
     Flushed(PeerAt, Flush),
-    /// Its view of the members changed.
+    /// The peer's view of the membership changed.
     Member(PeerAt, MemberEvent),
-    /// It has left; true when somebody confirmed its head.
+    /// The peer left the mesh. The flag is true if another peer acknowledged all of its records.
     Left(PeerAt, bool),
 }
 
@@ -41,41 +41,43 @@ impl Note {
     }
 }
 
-/// How a process starts.
+/// Options for [`Sim::start_with`](super::Sim::start_with).
 #[derive(Clone, Debug)]
 pub struct StartOptions {
-    /// Its stable name.
+    /// The peer's name, which stays the same across restarts.
     pub name: String,
-    /// Where; a new host unless given. A process that ran there must have ended.
+    /// The host to run on, which must have no running process. A new host by default.
     pub host: Option<usize>,
-    /// Its zone; empty for none.
+    /// The peer's zone. Empty by default, which means no zone.
     pub zone: String,
-    /// Hosts it asks for the way in; the first three unless given.
+    /// The hosts to contact when joining. Hosts 0, 1 and 2 by default.
     pub seeds: Option<Vec<usize>>,
-    /// Bytes its log may take.
+    /// The size limit of the record log, in bytes. 64 MiB by default.
     pub log_bytes: usize,
-    /// How long its log keeps records; an hour unless given.
+    /// How long the log retains records. One hour by default.
     pub log_age: Option<Duration>,
-    /// Bytes of its socket buffer. What arrives beyond them is lost.
+    /// The socket buffer size, in bytes. Packets that do not fit are dropped. 4 MiB by default.
     pub socket_buffer: u32,
-    /// Records its publish queue holds.
+    /// The capacity of the publish queue, in records. 65,536 by default.
     pub queue_records: usize,
-    /// Its calendar is wrong by this, and whether it is behind.
+    /// The wall clock's offset from true time, and whether it is behind. No offset by default.
+    #[doc(alias = "clock_skew")]
     pub calendar_wrong: (Duration, bool),
-    /// Whether peers that were declared dead hold its horizon back for ever.
+    /// Whether to use the strict horizon policy, under which a peer that is declared down stops the
+    /// horizon indefinitely. False by default.
     pub strict: bool,
     /// From where it goes on, if an earlier process had saved its caches.
     #[cfg(feature = "planted")]
     pub(crate) resume: Option<Marks>,
-    /// A mechanism that is switched off in it.
+    /// The bug to inject into this process. None by default.
     #[cfg(feature = "planted")]
     pub plant: Option<Plant>,
-    /// The key that closes its packets; in the clear without one.
+    /// The key that encrypts packets. None by default, which sends them in plaintext.
     pub key: Option<[u8; 32]>,
 }
 
 impl StartOptions {
-    /// A process of this name with generous buffers on a new host.
+    /// Creates the default options for a peer called `name`.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self {
@@ -98,17 +100,17 @@ impl StartOptions {
     }
 }
 
-/// What was simulated so far.
+/// Counters for a whole simulation, returned by [`Sim::totals`](super::Sim::totals).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Packets that arrived and turns of peers.
+    /// The number of packet arrivals plus iterations of the peers' event loops.
     pub steps: u64,
-    /// Packets sent, each receiver counted.
+    /// The number of packets sent, counted once per receiver.
     pub packets: u64,
-    /// Their bytes.
+    /// The total size of those packets, in bytes.
     pub bytes: u64,
-    /// Packets that found a full socket buffer.
+    /// The number of packets dropped because a socket buffer was full.
     pub overflows: u64,
-    /// Everything sent, where and when, folded into one number.
+    /// A hash of every packet sent, with its destination and time. Equal for identical runs.
     pub trace: u64,
 }

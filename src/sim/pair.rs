@@ -1,9 +1,8 @@
-//! A publisher and a receiver that take their turns when they are told to, so that whoever counts
-//! instructions or allocations can count those of one turn.
+//! A manually stepped publisher and receiver, for profiling the receive path.
 //!
-//! In: nothing but calls. Out: lone records, each a packet of its own, which the receiver applies to
-//! a cache that holds the key. Node, caches and queue are those that ship, and what the two say to
-//! each other beside records is what peers say. Every run is the same, on any machine.
+//! Each record travels in its own packet and invalidates a key that the receiver has cached. Both
+//! peers run the production protocol, cache and queue code, including background traffic. Runs are
+//! deterministic, so instruction and allocation counts are repeatable.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +34,10 @@ const FILL_RECORDS: usize = 10_000;
 /// Entries of the receiver's cache. One comes and one goes with each record.
 const ENTRIES: u64 = 1_000;
 
-/// A publisher and a receiver of lone records, which take their turns when they are told to.
+/// A publisher and a receiver whose event loops are stepped manually.
+///
+/// Alternate [`publish`](Self::publish) and [`receive`](Self::receive) to count the instructions or
+/// allocations needed to receive one record.
 #[expect(missing_debug_implementations, reason = "a process has none")]
 pub struct Pair {
     time: Arc<AtomicU64>,
@@ -120,10 +122,10 @@ impl Side {
 }
 
 impl Pair {
-    /// Two peers that have met, with full logs.
+    /// Creates two peers that have joined each other and filled their record logs.
     ///
     /// # Panics
-    /// When they have not met.
+    /// Panics if the peers fail to join.
     #[must_use]
     pub fn new() -> Self {
         let time = Arc::new(AtomicU64::new(START));
@@ -136,7 +138,7 @@ impl Pair {
             pair.take_receivers_turn();
         }
         let live = |side: &Side| side.process.peer.node.live_members();
-        assert_eq!((live(&pair.publisher), live(&pair.receiver)), (1, 1), "the two have met");
+        assert_eq!((live(&pair.publisher), live(&pair.receiver)), (1, 1), "the peers did not join");
         (0..ENTRIES).for_each(|key| pair.load(key));
         for _ in 0..FILL_RECORDS {
             pair.publish();
@@ -145,26 +147,26 @@ impl Pair {
         pair
     }
 
-    /// The next key changes, and its record leaves.
+    /// Invalidates the next key at the publisher and sends the record.
     ///
     /// # Panics
-    /// When the publisher has no room for it: the receiver had too few turns.
+    /// Panics if the publish queue is full, which happens if the receiver is not stepped enough.
     pub fn publish(&mut self) {
         self.load(self.published + ENTRIES);
         let key = self.published.to_le_bytes();
-        self.publisher.cache.invalidate(key).try_now().expect("an empty queue");
+        self.publisher.cache.invalidate(key).try_now().expect("the publish queue is full");
         self.published += 1;
         self.take_publishers_turn();
     }
 
-    /// The turn in which the receiver takes the record.
+    /// Runs one iteration of the receiver's event loop, which applies the pending record.
     // Found by this name among the functions that callgrind counts.
     #[inline(never)]
     pub fn receive(&mut self) {
         self.take_receivers_turn();
     }
 
-    /// Entries that the receiver's cache holds: the same after each record.
+    /// Returns the number of entries in the receiver's cache, which is the same after each record.
     #[must_use]
     pub fn cached(&self) -> usize {
         self.receiver.cache.len()

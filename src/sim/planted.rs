@@ -1,86 +1,87 @@
-//! Bugs on purpose: each switches off one mechanism, and the judge has to notice.
+//! Injected bugs. Each disables one mechanism, and the invariant checkers must detect it.
 
 use weft_proto::event::Planted;
 
 use crate::coherence::HeldPlanted;
 
-/// A mechanism that is switched off.
+/// A bug that can be injected into simulated peers, to test the invariant checkers.
+#[doc(alias = "InjectedBug")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plant {
-    /// A sender that falls silent does not repeat its head.
+    /// A publisher that goes idle does not announce its latest sequence number.
     BeaconsOff,
-    /// Peers don't compare heads with one another.
+    /// Peers do not exchange digests of the latest sequence numbers they have.
     DigestsOff,
-    /// A load takes its reservation after it has read the source.
+    /// A load reserves its key after reading the source instead of before.
     FenceOff,
-    /// A write begins only after its source has changed.
+    /// A write begins after the source has changed instead of before.
     WritesUnfenced,
-    /// Callers share a load that is under way, whatever has come since it began.
+    /// Callers join an in-flight load even if the key was invalidated after it began.
     LoadsShared,
-    /// Damaged packets are taken for good.
+    /// Corrupted packets are accepted.
     SealOff,
-    /// A reader does not wait until its peer is as far as its token.
+    /// A read does not wait for its peer to reach the consistency token.
     TokensIgnored,
-    /// The horizon runs ahead of what is proven.
+    /// The horizon runs ahead of the time up to which records are known to be applied.
     HorizonOptimistic,
-    /// A turn answers those who wait for records before it applies them.
+    /// The event loop wakes callers waiting for records before it applies those records.
     AppliesLate,
-    /// A peer goes on telling others an address that its host no longer has.
+    /// A peer keeps advertising an address that its host has lost.
     AddressesKept,
-    /// Of two live processes with one name neither takes another.
+    /// When two live processes have the same name, neither renames itself.
     NamesKept,
-    /// What a path carried once, it is taken to carry until the next probe is due.
+    /// A path's measured MTU is trusted until the next scheduled probe.
     PathsTrusted,
-    /// Of what others publish, peers apply invalidations of keys alone.
+    /// Peers apply only single-key invalidations from other peers.
     BroadIgnored,
-    /// A confirmation counts up to the greatest number that arrived, whatever is missing below it.
+    /// An acknowledgement covers the highest sequence number received, ignoring gaps below it.
     GapsConfirmed,
-    /// What was issued before a receiver came counts as confirmed by it.
+    /// Records published before a receiver joined count as acknowledged by it.
     MarksConfirmed,
-    /// A joiner's confirmation counts, though it took the stream up at a head.
+    /// A joining peer's acknowledgement counts even though it skipped to the end of the stream.
     AdoptedConfirmed,
-    /// The records of a group leave in a batch each, so that others apply them one after another.
+    /// The records of a group are sent in separate batches, so they are not applied atomically.
     GroupsCut,
-    /// Entries of caches don't expire.
+    /// Cache entries never expire.
     ExpiryOff,
-    /// Watchers are told of records as they are applied, whatever is missing before them.
+    /// Watchers receive records in arrival order, without waiting for gaps to be filled.
     ToldOnArrival,
-    /// A lease that is granted again takes along what hung on it before it ended.
+    /// Granting an ended lease again revives the entries that were attached to it.
     LeasesRevive,
-    /// What is told to the peers in one zone counts as applied when any peer has it.
+    /// A write targeted at one zone accepts acknowledgements from peers in any zone.
     OutsidersCount,
-    /// All invalidations of keys are soft.
+    /// Every key invalidation is treated as soft.
     AllSoft,
-    /// A value that travels with its change takes the place of newer ones too.
+    /// A pushed value overwrites newer values.
     PushesBlind,
-    /// A process takes back what an earlier one had saved, whatever has changed since.
+    /// A restarted process restores its snapshot without applying the invalidations issued since.
     SavedIsTrusted,
-    /// A peer that is asked for a key answers at once, whatever the other one has applied that it has not.
+    /// A peer answers a load request without first catching up with the requesting peer.
     AnswersHasty,
-    /// Records that can't be had any more count as reflected by the values that a peer holds.
+    /// A replica adds unrecoverable records to its causal context.
     GoneIsSeen,
-    /// A holder does not ask what another one has seen: what is absent there stays here.
+    /// Anti-entropy ignores the other replica's causal context, so deleted values survive.
     SeenNotShown,
-    /// Whoever adds to a merged value takes over the shares of others, as they may do with its own.
+    /// A writer to a merged value absorbs other writers' CRDT state, as they may do with its state.
     SharesOfOthers,
-    /// A peer says how fresh it is once its urgent records are numbered, whatever waits in the other lane.
+    /// A peer reports its freshness while normal-priority records still wait in its publish queue.
     QueueIgnored,
-    /// What a peer had applied before it opened a namespace counts as reflected by its values.
+    /// Records applied before a namespace was opened are added to the replica's causal context.
     AdoptedIsSeen,
-    /// A record sets its value though the holder has seen it before.
+    /// A replica applies a record that is already in its causal context.
     SeenNotAsked,
-    /// A holder is taken to have seen what it applies only after it has shown its values.
+    /// Anti-entropy reads a replica's causal context after its values instead of before.
     SeenLate,
-    /// What any holder has seen counts as seen by the one that is compared with.
+    /// Anti-entropy assumes that the other replica has seen everything this replica has.
     SeenUnited,
-    /// A holder copies values, but neither the greatest version nor the last clear.
+    /// A new replica copies values, but not the highest version or the latest clear.
     ClearNotCopied,
-    /// A holder takes itself for whole while no other one has said that it is.
+    /// A replica considers itself synchronised before any other replica has confirmed that it is.
     WholeUnasked,
 }
 
 impl Plant {
-    /// All of them.
+    /// All injectable bugs.
     pub const ALL: [Self; 35] = [
         Self::BeaconsOff,
         Self::DigestsOff,
@@ -119,7 +120,7 @@ impl Plant {
         Self::WholeUnasked,
     ];
 
-    /// Its name on the command line.
+    /// Returns the name accepted by `weft-sim --plant`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -161,7 +162,7 @@ impl Plant {
         }
     }
 
-    /// Whether random runs show it too rarely, so that a script among the tests plays it.
+    /// Returns whether random runs expose this bug too rarely, so that a scripted test covers it.
     #[must_use]
     pub const fn is_scripted(self) -> bool {
         matches!(
@@ -170,7 +171,7 @@ impl Plant {
         )
     }
 
-    /// Whether it shows only where peers hold values.
+    /// Returns whether this bug affects only replicated namespaces.
     #[must_use]
     pub fn is_of_holders(self) -> bool {
         Self::in_holder(Some(self)) != HeldPlanted::default()

@@ -110,7 +110,11 @@ impl Driver for Hands<'_> {
     }
 
     fn send(&mut self, to: Destination, packet: &[u8]) {
-        assert!(packet.len() <= PACKET_BYTES_MAX, "{} bytes sent", packet.len());
+        assert!(
+            packet.len() <= PACKET_BYTES_MAX,
+            "sent an oversized packet of {} bytes",
+            packet.len()
+        );
         self.wire.send(self.host, &to, packet);
     }
 
@@ -252,11 +256,11 @@ impl Process {
     /// Panics when something holds more than it may.
     pub(super) fn check_limits(&self) {
         let (log, log_max) = self.peer.node.log_bytes();
-        assert!(log <= log_max, "{log} bytes in a log of {log_max}");
+        assert!(log <= log_max, "log has {log} bytes; the limit is {log_max}");
         assert!(self.peer.node.summary_bytes() <= SUMMARY_BYTES_MAX, "too many summaries");
         let ([queued, _], capacity) = (self.queue.queued(), self.queue.capacity());
-        assert!(queued <= capacity, "{queued} records in a queue of {capacity}");
-        assert!(self.inbox.bytes <= self.inbox.bytes_max, "the socket buffer is too full");
+        assert!(queued <= capacity, "queue has {queued} records; the limit is {capacity}");
+        assert!(self.inbox.bytes <= self.inbox.bytes_max, "the socket buffer exceeds its limit");
         for (name, stats) in self.registry.stats() {
             assert!(stats.entries <= stats.capacity, "{name} has {} entries", stats.entries);
         }

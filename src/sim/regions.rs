@@ -1,9 +1,9 @@
-//! Two to four regions in virtual time: meshes that know nothing of one another, gateways, and links that end at any moment.
+//! Simulation of two to four regions whose gateways and links can fail at any time.
 //!
-//! In: a seed. Out: findings. Each region is linked with each other one, or all with a hub. Applications write
-//! and read in all; their writes change one source and invalidate here. Gateways
-//! import whenever they like, also two at a time, while everything goes wrong. In the end all is
-//! mended, and the judge looks whether any cache has a value that is not the source's.
+//! Regions form either a full mesh or a hub and spokes. Applications in every region read and write
+//! one shared source and invalidate locally. Gateways start importing at random, sometimes two at
+//! once, while faults are injected. After all faults are healed, no cache may contain a value that
+//! differs from the source.
 
 mod claims;
 mod links;
@@ -45,7 +45,7 @@ use crate::watch::{FlushCause, Flushes, Order, Part, Unpacker, WatchBatch, Watch
 
 pub use crate::region::Planted;
 
-/// Mechanisms that can be switched off, by name.
+/// The bugs that can be injected into gateways, by their `weft-sim regions --plant` names.
 pub const PLANTS: [(&str, Planted); 10] = [
     ("position-early", Planted { position_early: true, ..Planted::NONE }),
     ("missing-ignored", Planted { missing_ignored: true, ..Planted::NONE }),
@@ -452,7 +452,7 @@ impl World {
                     if other.name != region.name && known < known_since {
                         let (name, other) = (&region.name, &other.name);
                         findings.push(format!(
-                            "{name} {at:?} knows nothing of {other} since {known:?}"
+                            "{name} {at:?}: watermark for {other} is stuck at {known:?}"
                         ));
                     }
                 }
@@ -465,7 +465,7 @@ impl World {
                     if let Some(old) = found.filter(|&found| found != truth) {
                         let name = &region.name;
                         findings.push(format!(
-                            "{name} {at:?} has {old} of item-{key}, which is at {truth}"
+                            "{name} {at:?} caches version {old} of item-{key}; latest is {truth}"
                         ));
                     }
                 }
@@ -477,17 +477,20 @@ impl World {
     }
 }
 
-/// How much a run has in it.
+/// The scale of a multi-region run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
-    /// Everything. It goes on until all that is lost must be given up, and the dead are forgotten.
+    /// A full run. It continues until unrecoverable records have been given up and crashed peers
+    /// have been forgotten.
     Whole,
-    /// Gateways and links alone: two or three regions of three peers, which lose no packets, and no long values. They are linked from the
-    /// start, and it ends as soon as all is well again. Many times as many fit into an hour.
+    /// A much faster run that exercises only gateways and links.
+    ///
+    /// It has two or three regions of three peers, with no packet loss and no large values. The
+    /// regions are linked from the start, and the run ends as soon as they have converged.
     Small,
 }
 
-/// Plays some regions, and returns what was wrong in the end.
+/// Runs one multi-region simulation and returns its invariant violations, if any.
 #[must_use]
 pub fn play(seed: u64, planted: Planted, size: Size) -> Vec<String> {
     caught(|| run(seed, planted, size)).unwrap_or_else(|finding| vec![finding])

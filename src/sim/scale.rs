@@ -1,8 +1,8 @@
-//! What a mesh costs as it grows: idle peers of meshes of several sizes, and a large one under load.
+//! Measures how the cost of a mesh grows with its size, both idle and under load.
 //!
-//! In: how many peers, and a seed. Out: figures in virtual time, the same for the same seed on any
-//! machine. The peers have a key, up to a thousand of them, and know each other from the start, as
-//! from the file an earlier life wrote: how a mesh forms is another question.
+//! Measurements use virtual time, so a seed gives the same results on every machine. Meshes of up
+//! to 1,000 peers encrypt their packets. Every peer starts with the full member list, as if it had
+//! been saved before a restart, so the cost of forming a mesh is not measured.
 
 use std::time::Duration;
 
@@ -42,53 +42,53 @@ const LOSS: f64 = 0.01;
 const REPAIR_MOST: Duration = Duration::from_secs(10);
 const CAPACITY: usize = 64;
 
-/// A figure for each purpose of packets.
+/// One value for each kind of packet, in the order of [`Purpose::LABELS`].
 pub type Kinds = [f64; Purpose::LABELS.len()];
 
-/// What an idle mesh of one size costs.
+/// The cost of an idle mesh, as measured by [`idle`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Idle {
-    /// Peers.
+    /// The number of peers.
     pub peers: usize,
-    /// Whether they have a key.
+    /// Whether packets were encrypted.
     pub sealed: bool,
-    /// Packets that one peer sends in a second.
+    /// Packets sent per peer per second.
     pub packets: f64,
-    /// Those, by what they are for: [`Purpose::LABELS`].
+    /// `packets`, broken down by [`Purpose::LABELS`].
     pub kinds: Kinds,
-    /// Their bytes, as UDP payload.
+    /// UDP payload bytes sent per peer per second.
     pub bytes: f64,
-    /// Packets taken and turns of its loop, in a second.
+    /// Packet arrivals plus event loop iterations, per peer per second.
     pub steps: f64,
-    /// Bytes of lists and bitmaps that tell packets from recordings, and of the log, on the worst peer.
+    /// The most memory any peer uses for replay-protection windows, in bytes.
     pub window_bytes: usize,
-    /// See `window_bytes`.
+    /// The most memory any peer uses for its record log, in bytes.
     pub log_bytes: usize,
-    /// How old horizons are, at the median and in 99 of 100 looks.
+    /// The median and 99th percentile of the horizon lag.
     pub horizon_lag: [Duration; 2],
-    /// From a crash until the first peer knows of it, and until the last does: the longest of five.
+    /// The time from a crash until the first peer, and until all peers, detect it. Each is the
+    /// maximum over up to five crashes.
     pub detection: [Duration; 2],
 }
 
-/// What 1,000 batches a second at 1 % loss cost in a mesh of one size.
+/// The cost of publishing 1,000 batches per second at 1% packet loss, as measured by [`loaded`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Loaded {
-    /// Peers.
+    /// The number of peers.
     pub peers: usize,
-    /// Whether they have a key.
+    /// Whether packets were encrypted.
     pub sealed: bool,
-    /// Batches published.
+    /// The number of batches published.
     pub batches: u64,
-    /// Share of batches and peers that were reached without a repair.
+    /// The fraction of batch deliveries that needed no repair.
     pub first_try: f64,
-    /// Packets with batches, for each batch and peer.
+    /// Packets containing batches, per batch and receiving peer.
     pub packets: f64,
-    /// All other packets that one peer sends in a second, by what they are for:
-    /// [`Purpose::LABELS`].
+    /// All other packets sent per peer per second, broken down by [`Purpose::LABELS`].
     pub others: Kinds,
-    /// How old horizons are, at the median and in 99 of 100 looks.
+    /// The median and 99th percentile of the horizon lag.
     pub horizon_lag: [Duration; 2],
-    /// Whether everybody had everything in the end.
+    /// Whether every peer had applied every batch by the end.
     pub complete: bool,
 }
 
@@ -202,7 +202,7 @@ fn per_second(count: u64, peers: usize, time: Duration) -> f64 {
     count as f64 / peers as f64 / time.as_secs_f64()
 }
 
-/// Measures an idle mesh of `n` peers, at least three.
+/// Measures an idle mesh of `n` peers. `n` should be at least 3.
 #[must_use]
 pub fn idle(n: usize, seed: u64) -> Idle {
     let mut mesh = Mesh::new(n.max(3), seed);
@@ -237,7 +237,7 @@ pub fn idle(n: usize, seed: u64) -> Idle {
     measured
 }
 
-/// Measures a mesh of `n` peers, at least three, under load.
+/// Measures a mesh of `n` peers under load. `n` should be at least 3.
 #[must_use]
 pub fn loaded(n: usize, seed: u64) -> Loaded {
     let mut mesh = Mesh::new(n.max(3), seed);

@@ -1,6 +1,7 @@
 //! Fixed seeds hold and replay. `weft-sim plants` shows that bugs on purpose are found.
 
-pub(super) mod holding;
+pub(super) mod backpressure;
+mod holding;
 mod planted;
 mod scenarios;
 mod watching;

@@ -1,4 +1,4 @@
-//! The loop of events: packets arrive, peers have their turns, time jumps to whatever is next.
+//! The discrete-event loop: delivers packets, runs peers and advances virtual time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -41,7 +41,11 @@ const RESOLVES_WITHIN: Range<Duration> = Duration::from_millis(100)..Duration::f
 /// How often [`Sim::run_until`] looks.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// A mesh in virtual time: peers, their caches, and the network between them.
+/// A simulated mesh: peers, their caches and the network between them, in virtual time.
+///
+/// Peers make progress only while a method such as [`run_for`](Self::run_for) advances time.
+/// Methods that act on a process take its [`PeerAt`] handle, and network faults take
+/// [host numbers](Self::host). See the [module documentation](crate::sim) for an example.
 pub struct Sim {
     wire: Wire,
     pub(super) processes: Vec<Process>,
@@ -60,7 +64,7 @@ impl std::fmt::Debug for Sim {
 }
 
 impl Sim {
-    /// An empty network, whose every draw comes from `seed`.
+    /// Creates a simulation with no peers. All of its randomness derives from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut draw = Draw::new(seed);
@@ -88,36 +92,39 @@ impl Sim {
 
     // Peers.
 
-    /// Starts a peer on a host of its own; the first three are the seeds of all.
+    /// Starts a peer on a new host, with default [`StartOptions`].
+    ///
+    /// Hosts are numbered from 0 in the order they are created. Hosts 0 to 2 are the seed nodes.
     ///
     /// # Panics
-    /// When the name is not valid.
+    /// Panics if `name` is not a valid peer name.
     pub fn start(&mut self, name: &str) -> PeerAt {
         self.start_with(StartOptions::new(name))
     }
 
-    /// Starts a peer.
+    /// Starts a peer with the given options.
     ///
     /// # Panics
-    /// When the name is not valid, the host is taken, or there are 65,536 hosts.
+    /// Panics if the name or zone is invalid, a process is already running on the host, or the host
+    /// number is 65,536 or more.
     pub fn start_with(&mut self, options: StartOptions) -> PeerAt {
         let host = options.host.unwrap_or(self.wire.hosts.len());
-        assert!(host < HOSTS_MAX, "too many hosts");
+        assert!(host < HOSTS_MAX, "host {host} is out of range: the limit is {HOSTS_MAX} hosts");
         while self.wire.hosts.len() <= host {
             self.wire.hosts.push(None);
             self.wire.readdressed.push(1);
             self.wire.sent_by.push(0);
         }
-        assert!(self.wire.hosts[host].is_none(), "another process listens at this host");
+        assert!(self.wire.hosts[host].is_none(), "a process is already running on host {host}");
         let mut clock = Clock::new(self.wire.now, self.draw.within(0..CLOCK_ORIGIN_MAX));
         clock.skew(options.calendar_wrong.0, options.calendar_wrong.1);
         let clock = SharedClock::new(Arc::clone(&self.wire.shared_now), clock);
         let now = clock.now();
-        let name = PeerName::new(&options.name).expect("a valid name");
+        let name = PeerName::new(&options.name).expect("invalid peer name");
         let cluster = ClusterName::new(CLUSTER).expect("invariant: a valid name");
         let boot = Boot(now.wall.as_micros());
         let mut config = NodeConfig::new(cluster, name, self.wire.addr(host), boot);
-        config.zone = Label::new(&options.zone).expect("a valid zone");
+        config.zone = Label::new(&options.zone).expect("invalid zone name");
         config.seed = self.draw.bits();
         config.sender[..8].copy_from_slice(&self.draw.bits().to_le_bytes());
         config.sender[8..].copy_from_slice(&self.draw.bits().to_le_bytes());
@@ -150,7 +157,7 @@ impl Sim {
         at
     }
 
-    /// Ends a process at once: nothing more leaves it, and what is under way to it is lost.
+    /// Kills a process immediately. It sends nothing more, and packets in flight to it are lost.
     pub fn crash(&mut self, at: PeerAt) {
         let process = &mut self.processes[at.0];
         if process.alive {
@@ -159,8 +166,9 @@ impl Sim {
         }
     }
 
-    /// Gives a host another address, as a new lease does. Its process finds out within a second; seeds
-    /// are names, which lead there within half a minute.
+    /// Gives a host a new IP address, as a new DHCP lease would.
+    ///
+    /// Its process notices within 1 s. Seed names resolve to the new address within 30 s.
     pub fn readdress(&mut self, host: usize) {
         self.wire.readdressed[host] = self.wire.readdressed[host].wrapping_add(1);
         if let Some(index) = self.wire.hosts[host] {
@@ -171,8 +179,9 @@ impl Sim {
         self.wire.at(resolves, Event::Resolves);
     }
 
-    /// Stops a process, as SIGSTOP does, or lets it go on. What arrives meanwhile waits in its
-    /// socket buffer, and its clocks run on.
+    /// Suspends a process, as `SIGSTOP` does, or resumes it if `paused` is false.
+    ///
+    /// While it is suspended, its clocks keep running and packets queue in its socket buffer.
     pub fn pause(&mut self, at: PeerAt, paused: bool) {
         self.processes[at.0].paused = paused;
         if !paused {
@@ -180,19 +189,19 @@ impl Sim {
         }
     }
 
-    /// Asks a peer to leave; it ends by itself.
+    /// Starts a graceful shutdown of a peer. The process exits once it has left the mesh.
     pub fn leave(&mut self, at: PeerAt) {
         let process = &mut self.processes[at.0];
         process.peer.leave(process.clock.now());
         self.turn_soon(at);
     }
 
-    /// How long each datagram keeps a peer from taking the next; zero is as fast as they come.
+    /// Sets the time a peer spends on each received datagram. Zero by default.
     pub fn slow_down(&mut self, at: PeerAt, per_datagram: Duration) {
         self.processes[at.0].per_datagram = per_datagram;
     }
 
-    /// Lets a peer's monotonic clock run fast (or slow, below zero), in parts per million.
+    /// Sets the drift of a peer's monotonic clock, in parts per million. Negative values slow it.
     pub fn drift(&mut self, at: PeerAt, ppm: i64) {
         let process = &mut self.processes[at.0];
         process.clock.change(|clock| clock.drift(self.wire.now, ppm));
@@ -200,12 +209,13 @@ impl Sim {
         self.turn_soon(at);
     }
 
-    /// Moves a peer's calendar to be wrong by this much.
+    /// Offsets a peer's wall clock from true time by `by`: backwards if `behind`, else forwards.
+    #[doc(alias = "clock_skew")]
     pub fn set_calendar_wrong(&mut self, at: PeerAt, by: Duration, behind: bool) {
         self.processes[at.0].clock.change(|clock| clock.skew(by, behind));
     }
 
-    /// Tells a peer of others, as a file written by an earlier life would.
+    /// Gives a peer a list of members, as if it had read a list saved before a restart.
     pub fn teach(
         &mut self,
         at: PeerAt,
@@ -217,17 +227,19 @@ impl Sim {
         self.turn_soon(at);
     }
 
-    /// The cache of a namespace at a peer: a real one, to be used as any other. Its blocking writes
-    /// must not meet a full queue, since nothing drains it while they wait; use those that refuse.
+    /// Returns a peer's cache for the namespace `name`, by default with a capacity of 10,000.
+    ///
+    /// This is an ordinary [`Cache`]. Finish writes and invalidations with `try_now`: nothing
+    /// drains the publish queue while the test waits, so waiting on a full queue never ends.
     ///
     /// # Panics
-    /// When the name is not valid or the namespace holds another type there.
+    /// Panics if the name is invalid, or the peer has that namespace with another value type.
     #[must_use]
     pub fn cache<V: Clone + Send + Sync + 'static>(&self, at: PeerAt, name: &str) -> Cache<V> {
-        self.cache_builder(at, name).build().expect("a valid namespace of this type")
+        self.cache_builder(at, name).build().expect("invalid namespace or mismatched value type")
     }
 
-    /// As [`Sim::cache`], with settings.
+    /// Returns a builder for a peer's cache, for settings that [`Sim::cache`] does not offer.
     pub fn cache_builder<V>(&self, at: PeerAt, name: &str) -> CacheBuilder<V>
     where
         V: Clone + Send + Sync + 'static,
@@ -243,13 +255,15 @@ impl Sim {
         &self.processes[at.0].queue
     }
 
-    /// An operator tells a peer that another is gone for good. Returns how many streams that was.
+    /// Tells a peer that the peer `name` is permanently gone, as `weft forget` does.
+    ///
+    /// Returns the number of record streams that this closed.
     ///
     /// # Panics
-    /// When the name is not valid.
+    /// Panics if `name` is not a valid peer name.
     pub fn forget(&mut self, at: PeerAt, name: &str) -> usize {
         let process = &mut self.processes[at.0];
-        let name = PeerName::new(name).expect("a valid name");
+        let name = PeerName::new(name).expect("invalid peer name");
         let forgotten = process.peer.node.forget_peer(process.clock.now(), &name);
         self.turn_soon(at);
         forgotten
@@ -257,17 +271,19 @@ impl Sim {
 
     // The network.
 
-    /// What all links do.
+    /// Returns the network conditions that apply to all links, for modification.
     pub fn links_mut(&mut self) -> &mut Links {
         &mut self.wire.network.links
     }
 
-    /// Lets nothing pass from one host to another, or lets it pass again. One way only.
+    /// Blocks packets from one host to another, in that direction only, or unblocks them if
+    /// `is_cut` is false.
     pub fn cut(&mut self, from: usize, to: usize, is_cut: bool) {
         self.wire.network.cut(from, to, is_cut);
     }
 
-    /// Cuts every link between two groups of hosts, both ways, or joins them again.
+    /// Partitions two groups of hosts in both directions, or reconnects them if `is_cut` is false.
+    #[doc(alias = "partition")]
     pub fn split(&mut self, a: &[usize], b: &[usize], is_cut: bool) {
         for &one in a {
             for &other in b {
@@ -277,41 +293,43 @@ impl Sim {
         }
     }
 
-    /// Larger packets vanish on this link from now on.
+    /// Silently drops packets larger than `mtu` bytes from one host to another.
     pub fn narrow(&mut self, from: usize, to: usize, mtu: usize) {
         self.wire.network.narrow(from, to, mtu);
     }
 
-    /// Packets of this link take so much longer.
+    /// Sets the extra latency of packets from one host to another.
     pub fn delay(&mut self, from: usize, to: usize, by: Duration) {
         self.wire.network.slow(from, to, by);
     }
 
-    /// Every link as it was at first.
+    /// Heals the network: removes all partitions and restores the default [`Links`], except for
+    /// [`Links::multicast`].
+    #[doc(alias = "heal")]
     pub fn mend(&mut self) {
         self.wire.network.mend();
     }
 
     // Time.
 
-    /// Virtual time since the start.
+    /// Returns the current virtual time. A new simulation starts at 1 s.
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.wire.now)
     }
 
-    /// When the next event is due.
+    /// Returns the virtual time of the next scheduled event, if there is one.
     #[must_use]
     pub fn next_at(&self) -> Option<Duration> {
         self.wire.agenda.peek().map(|Reverse((at, ..))| Duration::from_nanos(*at))
     }
 
-    /// Lets time pass.
+    /// Advances virtual time by `time`, processing all events that become due.
     pub fn run_for(&mut self, time: Duration) {
         self.run_to(self.now() + time);
     }
 
-    /// Lets time pass until a moment.
+    /// Advances virtual time to `until`, processing all events that become due.
     pub fn run_to(&mut self, until: Duration) {
         self.wake_publishers();
         while self.next_at().is_some_and(|at| at <= until) {
@@ -320,19 +338,19 @@ impl Sim {
         self.wire.advance(nanos(until));
     }
 
-    /// Lets time pass until `done`, looking every millisecond.
+    /// Advances virtual time until `done` returns true, checking it every virtual millisecond.
     ///
     /// # Panics
-    /// When that has not happened after `most`; the message says what was waited for.
+    /// Panics if `done` is still false after the timeout `most`. The message includes `what`.
     pub fn run_until(&mut self, what: &str, most: Duration, done: impl Fn(&Self) -> bool) {
         let end = self.now() + most;
         while !done(self) {
-            assert!(self.now() < end, "not within {most:?}: {what}");
+            assert!(self.now() < end, "timed out after {most:?} of virtual time: {what}");
             self.run_for(LOOK_EVERY);
         }
     }
 
-    /// Does the next thing on the agenda.
+    /// Advances virtual time to the next scheduled event, if there is one, and processes it.
     pub fn step(&mut self) {
         let Some(Reverse((at, _, event))) = self.wire.agenda.pop() else { return };
         self.wire.advance(at);
@@ -385,7 +403,10 @@ impl Sim {
         }
     }
 
-    /// The application of a peer has published: its loop is woken.
+    /// Schedules a peer's event loop to run, so that it sends what its application has published.
+    ///
+    /// [`run_for`](Self::run_for) and [`run_to`](Self::run_to) do this for queued records;
+    /// [`step`](Self::step) does not.
     pub fn wake(&mut self, at: PeerAt) {
         let process = &self.processes[at.0];
         if process.alive && !process.paused {
@@ -440,53 +461,55 @@ impl Sim {
 
     // Looking in.
 
-    /// Keeps notes of what peers do from now on; [`Sim::take_notes`] hands them out.
+    /// Starts recording peer events, which [`Sim::take_notes`] returns.
     pub fn watch(&mut self) {
         self.watched = true;
     }
 
-    /// What happened since this was last asked.
+    /// Replaces the contents of `into` with the events recorded since the previous call.
     pub fn take_notes(&mut self, into: &mut Vec<Note>) {
         into.clear();
         std::mem::swap(into, &mut self.notes);
     }
 
-    /// The node of a process, to look at.
+    /// Returns the protocol state machine of a process, for inspection.
     #[must_use]
     pub fn node(&self, at: PeerAt) -> &Node {
         &self.processes[at.0].peer.node
     }
 
-    /// The host of a process.
+    /// Returns the number of the host on which a process was started.
     #[must_use]
     pub fn host(&self, at: PeerAt) -> usize {
         self.processes[at.0].host
     }
 
-    /// How many hosts there are or were.
+    /// Returns the number of hosts, including those with no running process.
     #[must_use]
     pub fn hosts(&self) -> usize {
         self.wire.hosts.len()
     }
 
-    /// Whether a process runs, paused or not.
+    /// Returns whether a process is running. A paused process counts as running.
     #[must_use]
     pub fn is_alive(&self, at: PeerAt) -> bool {
         self.processes[at.0].alive
     }
 
-    /// Whether a process is stopped.
+    /// Returns whether a process is [paused](Self::pause).
     #[must_use]
     pub fn is_paused(&self, at: PeerAt) -> bool {
         self.processes[at.0].paused
     }
 
-    /// The processes that run.
+    /// Returns the running processes, including paused ones.
     pub fn live(&self) -> impl Iterator<Item = PeerAt> + '_ {
         (0..self.processes.len()).filter(|&index| self.processes[index].alive).map(PeerAt)
     }
 
-    /// Whether all running peers have joined and each sees exactly the others.
+    /// Returns whether membership has converged: every running peer has joined and considers
+    /// exactly the running peers to be live.
+    #[doc(alias = "converged")]
     #[must_use]
     pub fn agree(&self) -> bool {
         let live: BTreeSet<Origin> = self.live().map(|at| self.node(at).origin()).collect();
@@ -502,7 +525,7 @@ impl Sim {
         members.map(|(identity, _)| identity.origin()).collect()
     }
 
-    /// What a peer's own clock says.
+    /// Returns the current reading of a peer's monotonic clock.
     #[must_use]
     pub fn clock_at(&self, at: PeerAt) -> Instant {
         self.time_at(at).at
@@ -513,29 +536,32 @@ impl Sim {
         self.processes[at.0].clock.now()
     }
 
-    /// How old a peer's horizon is on its own clock; `None` while nothing is proven.
+    /// Returns the age of a peer's horizon (its freshness watermark), measured on its own clock.
+    ///
+    /// Returns `None` until the peer has established a horizon.
     #[must_use]
     pub fn horizon_lag(&self, at: PeerAt) -> Option<Duration> {
         let now = self.clock_at(at);
         self.node(at).horizon().map(|proven| now.saturating_since(proven))
     }
 
-    /// Packets a host has sent, each receiver counted, a multicast once.
+    /// Returns the number of packets a host has sent. A unicast packet counts once per receiver,
+    /// and a multicast packet counts once.
     #[must_use]
     pub fn sent_by(&self, host: usize) -> u64 {
         self.wire.sent_by[host]
     }
 
-    /// What was simulated so far.
+    /// Returns counters for the whole simulation so far.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.wire.totals
     }
 
-    /// Checks everything a node promises about itself, and every limit of a process.
+    /// Checks the internal invariants and resource limits of every running process.
     ///
     /// # Panics
-    /// When one of the promises is broken.
+    /// Panics if an invariant is violated or a limit is exceeded.
     pub fn check_invariants(&self) {
         for at in self.live() {
             self.node(at).check_invariants();

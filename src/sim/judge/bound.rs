@@ -35,7 +35,7 @@ impl Judge {
             let (key, max) = (key_text(key), self.max_staleness);
             let text = format!(
                 "{at:?} served version {version} of {key}, though {by:?} published {newer} at \
-                 {when:?} and nothing may be older than {max:?}"
+                 {when:?} and the staleness bound is {max:?}"
             );
             self.find(sim, &text);
         }
@@ -55,8 +55,8 @@ impl Judge {
         {
             let key = key_text(key);
             let text = format!(
-                "{at:?} has taken back version {version} of {key}, though {by:?} published {newer} at {when:?}, \
-                 before it began"
+                "{at:?} restored version {version} of {key}, though {by:?} published {newer} at {when:?}, \
+                 before it started"
             );
             self.find(sim, &text);
         }

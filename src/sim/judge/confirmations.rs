@@ -55,19 +55,19 @@ impl Judge {
             let Some(life) = life_of(ack) else {
                 let (peer, seq) = (&ack.peer, acks.seq);
                 let text =
-                    format!("{at:?} was told that {peer} has applied {seq}, and it lacks some");
+                    format!("{at:?} got an ack for {seq} from {peer}, which is missing records");
                 return self.find(sim, &text);
             };
             names.insert(&ack.peer);
             places.insert(sim.node(life).config().zone.as_str());
         }
         if let Some(only) = only.filter(|only| places.iter().any(|place| place != only)) {
-            let text = format!("{at:?} told the peers in {only} alone, and {acks:?} count");
+            let text = format!("{at:?} targeted zone {only} but counted other zones: {acks:?}");
             self.find(sim, &text);
         }
         places.remove("");
         if names.len() < peers.unwrap_or(0) || places.len() < zones {
-            let text = format!("{at:?} wanted {peers:?} peers in {zones} zones, and got {acks:?}");
+            let text = format!("{at:?} required {peers:?} acks in {zones} zones but got {acks:?}");
             self.find(sim, &text);
         }
     }
@@ -85,7 +85,7 @@ impl Judge {
         // A peer that has it may have died since.
         let mut others = self.known.iter().enumerate().filter(|&(other, _)| other != at.0);
         if !others.any(|(_, known)| has_all(known)) {
-            self.find(sim, &format!("{at:?} left as confirmed, and nobody has all of its records"));
+            self.find(sim, &format!("{at:?} left as confirmed, but no peer has all its records"));
         }
     }
 }

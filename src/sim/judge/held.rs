@@ -132,7 +132,7 @@ impl HeldValues {
             {
                 let key = String::from_utf8_lossy(key);
                 return Some(format!(
-                    "value {number} of {key} is back, which {place:?} had deleted"
+                    "value {number} of {key} reappeared after {place:?} deleted it"
                 ));
             }
         }
@@ -160,7 +160,7 @@ impl HeldValues {
             let is_deleted_by_dead = || about().any(|write| write.stamp > newest.stamp);
             if version < Some(newest.stamp) && !is_deleted_by_dead() {
                 let key = String::from_utf8_lossy(key);
-                return Some(format!("value {wanted} of {key} is lost; shown is {version:?}"));
+                return Some(format!("value {wanted} of {key} was lost; found {version:?}"));
             }
         }
         None

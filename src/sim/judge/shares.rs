@@ -89,7 +89,7 @@ impl SharedValues {
         for (place, numbers) in shown {
             for number in numbers {
                 if numbers.iter().filter(|one| *one == number).count() > 1 {
-                    return Some(format!("{number} counts twice in {place:?}: {numbers:?}"));
+                    return Some(format!("{number} is counted twice in {place:?}: {numbers:?}"));
                 }
                 let mut with_it = self
                     .shares
@@ -99,7 +99,7 @@ impl SharedValues {
                     !self.shares.values().any(|other| survives(other) && replaces(other, dot))
                 };
                 if !with_it.any(|(dot, _)| is_there(dot)) {
-                    return Some(format!("{number} is back in {place:?}, or was never there"));
+                    return Some(format!("{number} in {place:?} was removed or never written"));
                 }
             }
         }
@@ -120,7 +120,7 @@ impl SharedValues {
                 share.numbers.iter().all(|number| found.contains(number))
             };
             if !is_right {
-                return Some(format!("of {share:?}, record {dot:?}, something is lost: {found:?}"));
+                return Some(format!("lost part of {share:?} (record {dot:?}); found {found:?}"));
             }
         }
         None

@@ -394,7 +394,7 @@ impl Run {
             Expects::Behind => read.is_ok(),
         };
         if wrong {
-            let text = format!("{at:?} was to be {expects:?} of a token, and answered {read:?}");
+            let text = format!("{at:?} returned {read:?} for a token; expected {expects:?}");
             self.judge.find(&self.sim, &text);
         }
         match read {

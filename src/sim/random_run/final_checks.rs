@@ -126,7 +126,7 @@ impl Run {
             }
             let open = node.open_repairs();
             if open > 0 {
-                self.judge.find(&self.sim, &format!("{at:?} still seeks parts of {open} streams"));
+                self.judge.find(&self.sim, &format!("{at:?} is still repairing {open} streams"));
             }
         }
         for &at in &self.leaving {
@@ -175,7 +175,7 @@ impl Run {
             || (has(&[FaultKind::Namesake]) && has(&away));
         let flushes = self.judge.avoidable_flushes;
         if flushes > 0 && !may {
-            self.judge.find(&self.sim, &format!("{flushes} flushes, though all was there"));
+            self.judge.find(&self.sim, &format!("{flushes} flushes, but no record was lost"));
         }
     }
 
@@ -192,7 +192,7 @@ impl Run {
         self.play(begin + allowed);
         let origin = self.sim.node(from).origin();
         if !self.judge.has_last_of(to, origin) {
-            let text = format!("{to:?} has not got a lone record of {from:?} after {allowed:?}");
+            let text = format!("{to:?} did not recover a record of {from:?} within {allowed:?}");
             self.judge.find(&self.sim, &text);
         }
     }
@@ -210,7 +210,7 @@ impl Run {
             self.read_at_least(to, &held, key, (Expects::Behind, Some(TOKEN_PATIENCE)));
             self.play(self.sim.now() + TOKEN_PATIENCE + TOKEN_PATIENCE / 8 + TOLD_LATE);
             if self.is_somebody_kept_waiting() {
-                self.judge.find(&self.sim, &format!("{to:?} has not said that it is behind"));
+                self.judge.find(&self.sim, &format!("{to:?} did not time out a token read"));
             }
         }
         self.play(begin + DEAF);
@@ -220,7 +220,7 @@ impl Run {
         self.play(self.sim.now() + DEAF_REPAIR);
         // Where logs forget early, a flush does as well.
         if self.judge.missing(live).0 > 0 {
-            let text = format!("{to:?} has not got what {from:?} published while it was deaf");
+            let text = format!("{to:?} missed records of {from:?} published while cut off");
             self.judge.find(&self.sim, &text);
         }
         self.read_as_it_comes(from, to);
@@ -266,7 +266,7 @@ impl Run {
         }
         let (lost, _) = self.judge.missing(live);
         if lost > 0 {
-            let text = format!("{to:?} lacks {lost} records behind paths of {mtu} bytes");
+            let text = format!("{to:?} is missing {lost} records with a path MTU of {mtu}");
             self.judge.find(&self.sim, &text);
         }
     }
@@ -279,7 +279,7 @@ impl Run {
         self.play(self.sim.now() + Duration::from_millis(1));
         let held = self.last_token();
         if held.is_none() {
-            self.judge.find(&self.sim, &format!("{at:?} gave no token"));
+            self.judge.find(&self.sim, &format!("{at:?} did not issue a token"));
         }
         held
     }
@@ -296,7 +296,8 @@ impl Run {
                 self.lags.push(u32::try_from(lag.as_millis()).unwrap_or(u32::MAX));
                 if lag > LAG_MOST {
                     let view = self.sim.node(at).horizon_view();
-                    self.judge.find(&self.sim, &format!("{at:?} is not fresh: {lag:?}, {view:?}"));
+                    self.judge
+                        .find(&self.sim, &format!("{at:?} has a stale horizon: {lag:?}, {view:?}"));
                 }
             }
         }

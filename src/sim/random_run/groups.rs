@@ -124,7 +124,7 @@ impl Run {
             self.whole.insert((at, first), flushes);
         } else if !is_one && flushes == self.whole.get(&(at, first)).copied().unwrap_or(0) {
             let group = &self.spelt_group(first)[0];
-            let text = format!("{at:?} served a part of a group, {group}: {found:?}");
+            let text = format!("{at:?} served only part of group {group}: {found:?}");
             self.judge.find(&self.sim, &text);
         }
     }

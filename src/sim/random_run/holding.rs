@@ -177,7 +177,7 @@ impl Run {
                 return run.judge.held.check(&live, &shown);
             }
             let all = holders.iter().map(|(at, held)| (at, held.state(), shown_by(held)));
-            Some(format!("holders differ: {:?}", all.collect::<Vec<_>>()))
+            Some(format!("replicas diverged: {:?}", all.collect::<Vec<_>>()))
         });
     }
 

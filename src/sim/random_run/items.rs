@@ -165,7 +165,7 @@ impl Run {
             let (text, live, most) =
                 (&self.spelt[key as usize], plan.time_to_live, plan.time_to_idle);
             let text = format!(
-                "{at:?} served {text} after {age:?}, {idle:?} of them idle; allowed are {live:?} and {most:?}"
+                "{at:?} served {text} at age {age:?}, idle for {idle:?}; the limits are {live:?} and {most:?}"
             );
             self.judge.find(&self.sim, &text);
         }

@@ -121,7 +121,7 @@ impl Run {
         let complaint = |lease| self.judge.leases.complaint(&self.sim, at, &name(lease), since);
         if let Some(complaint) = leases_of(key).find_map(complaint) {
             let key = &self.spelt[key as usize];
-            let text = format!("{at:?} served {key}, which hangs on {complaint}");
+            let text = format!("{at:?} served {key}, which is attached to {complaint}");
             self.judge.find(&self.sim, &text);
         }
     }
@@ -147,7 +147,7 @@ impl Run {
             };
             if !(done.is_ok() && stays) && self.judge.flushes == flushes {
                 let text = format!(
-                    "{holder:?} has lost what hangs on a lease that {keeper:?} keeps alive: {done:?}"
+                    "{holder:?} lost an entry whose lease {keeper:?} is renewing: {done:?}"
                 );
                 self.judge.find(&self.sim, &text);
                 return;
@@ -155,7 +155,7 @@ impl Run {
         }
         self.play(self.sim.now() + LIFETIME);
         if is_there(&held) {
-            let text = format!("{holder:?} serves what hangs on a lease that nobody keeps alive");
+            let text = format!("{holder:?} served an entry whose lease has expired");
             self.judge.find(&self.sim, &text);
         }
     }

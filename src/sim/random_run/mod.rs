@@ -1,25 +1,26 @@
-//! A random run: peers start, applications read and write, faults come and go, the network is
-//! mended, and the judge looks whether everything that was promised holds.
+//! One randomised run: a workload under faults, verified by independent invariant checkers.
 //!
-//! In: a [`Plan`], drawn from a seed. Out: an [`Outcome`]. The end of each run is the same
-//! (`final_checks`): once all agree, a lone record loses its only packet to one peer, which must be
-//! noticed in milliseconds; and a peer hears nothing for a while, in which the last
-//! record before a silence is published.
+//! [`run`] executes a [`Plan`] derived from a seed and returns an [`Outcome`]. Peers start, read
+//! and write while faults come and go, and then the network is healed. Every run ends with the same
+//! directed checks. For example, a single record loses its only packet to one peer, which must
+//! recover it within milliseconds, and one peer is cut off while the last record before an idle
+//! period is published.
 //!
-//! | file | what it holds |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `plan` | what a run is made of, and what came of it |
-//! | `load` | what the applications do |
-//! | `groups` | keys that they change and look up as one |
-//! | `items` | what they cache: values that expire, and that misbehave when they are dropped |
-//! | `leases` | who keeps leases alive, and what hangs on them |
-//! | `holding` | values that the mesh itself holds |
-//! | `calls` | tokens, and reads that wait for them |
-//! | `injection` | faults: what they do to the network and the peers |
-//! | `restarts` | caches that outlive their process |
-//! | `once` | loads that one peer does for all |
-//! | `watcher` | one that watches, and what it must have been told |
-//! | `final_checks` | mending, and the end of each run |
+//! | `plan` | Parameters and results of a run |
+//! | `load` | The application workload |
+//! | `groups` | Keys that are written and read atomically |
+//! | `items` | Cached values that expire, or misbehave when dropped |
+//! | `leases` | Lease renewal and attached entries |
+//! | `holding` | Replicated namespaces |
+//! | `sharing` | Merged (CRDT) values |
+//! | `calls` | Consistency tokens and the reads that wait for them |
+//! | `injection` | Applies faults to the network and the peers |
+//! | `restarts` | Cache snapshots restored after a restart |
+//! | `once` | Cluster-wide single-flight loads |
+//! | `watcher` | A watcher and the events it must receive |
+//! | `final_checks` | Healing and the directed checks at the end |
 
 mod calls;
 mod final_checks;
@@ -131,7 +132,7 @@ fn peer_name(place: usize) -> String {
     format!("peer-{place}")
 }
 
-/// Plays a plan.
+/// Executes `plan` and returns its outcome.
 #[must_use]
 pub fn run(plan: Plan) -> Outcome {
     let mut run = Run::new(plan);
@@ -293,7 +294,7 @@ impl Run {
             self.go_on_with_calls();
             self.go_on_with_questions();
             let totals = self.sim.totals();
-            assert!(totals.steps < STEPS_MAX, "steps without end: {totals:?} at {next:?}");
+            assert!(totals.steps < STEPS_MAX, "step limit exceeded: {totals:?} at {next:?}");
         }
         self.sim.run_to(until);
         self.look();
@@ -328,7 +329,7 @@ impl Run {
     fn meet(&mut self) -> bool {
         while !self.sim.agree() {
             if self.sim.now() > MEET_MOST {
-                self.judge.find(&self.sim, "the peers have not met");
+                self.judge.find(&self.sim, "membership did not converge at startup");
                 return false;
             }
             let next = self.sim.now() + Duration::from_millis(20);

@@ -1,4 +1,4 @@
-//! What a run is made of, and what came of it.
+//! The parameters and results of a randomised run.
 
 use std::time::Duration;
 
@@ -19,49 +19,49 @@ const KEPT: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::fr
 /// No faults in the first moments, so that the load has begun.
 const FAULTS_AFTER: Duration = Duration::from_millis(500);
 
-/// What a run is made of.
+/// The parameters of a randomised run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Everything that is not written here is drawn from it.
+    /// The seed for every random choice that this plan does not fix.
     pub seed: u64,
-    /// Peers at the start.
+    /// The initial number of peers.
     pub peers: usize,
-    /// Records published, at least.
+    /// The minimum number of records to publish.
     pub records: u64,
-    /// Keys they are about.
+    /// The number of distinct keys in the workload.
     pub keys: u32,
-    /// Whether there is multicast.
+    /// Whether the network delivers multicast.
     pub multicast: bool,
-    /// Whether packets are sealed with a key.
+    /// Whether packets are encrypted.
     pub sealed: bool,
-    /// How old a hit may be.
+    /// The staleness bound of the caches.
     pub max_staleness: Duration,
-    /// How long entries are kept, if they expire.
+    /// The caches' time to live, if any.
     pub time_to_live: Option<Duration>,
-    /// How long entries are kept that nobody asks for, if that matters.
+    /// The caches' time to idle, if any.
     pub time_to_idle: Option<Duration>,
-    /// Whether caches keep what was invalidated softly, to show it. They have no bound on staleness then.
+    /// Whether caches use stale-while-revalidate, in which case they have no staleness bound.
     pub keeps_stale: bool,
-    /// Whether written values travel with their invalidations.
+    /// Whether writes push the new value along with the invalidation.
     pub pushes: bool,
-    /// Whether one peer loads what others miss too.
+    /// Whether loads are single-flight across the cluster.
     pub loads_once: bool,
-    /// Whether peers hold values too.
+    /// Whether the workload includes a replicated namespace.
     pub holds: bool,
-    /// What values some of them write together, if any.
+    /// The type of merged (CRDT) values in the workload, if any.
     pub merges: Option<Merged>,
-    /// Whether the bound holds across splits too: the dead hold the horizon back.
+    /// Whether peers use the strict horizon policy, which keeps the bound during partitions.
     pub strict: bool,
-    /// How long logs keep records, where that is less than the run.
+    /// How long logs retain records, if that is shorter than the run.
     pub log_age: Option<Duration>,
-    /// What goes wrong, counted from the beginning of the load.
+    /// The fault schedule, with times relative to the start of the workload.
     pub faults: Vec<Fault>,
-    /// A mechanism that is switched off.
+    /// The injected bug, if any.
     pub plant: Option<Plant>,
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Derives a plan from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut draw = Draw::new(seed);
@@ -98,13 +98,13 @@ impl Plan {
         plan
     }
 
-    /// Whether a fault of this kind is part of it.
+    /// Returns whether the plan includes a fault of this kind.
     #[must_use]
     pub fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
-    /// The kinds of fault in it.
+    /// Returns the distinct kinds of fault in the plan, sorted.
     #[must_use]
     pub fn kinds(&self) -> Vec<FaultKind> {
         let mut kinds: Vec<FaultKind> = self.faults.iter().map(|fault| fault.kind).collect();
@@ -114,35 +114,36 @@ impl Plan {
     }
 }
 
-/// What came of a run.
+/// The results of a randomised run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Virtual time.
+    /// The virtual time at the end of the run.
     pub virtual_time: Duration,
-    /// Packets that arrived, and turns of peers.
+    /// The number of packet arrivals plus iterations of the peers' event loops.
     pub steps: u64,
-    /// Packets sent.
+    /// The number of packets sent.
     pub packets: u64,
-    /// Records published.
+    /// The number of records published.
     pub published: u64,
-    /// Entries that processes took back from those before them.
+    /// The number of cache entries restored from snapshots after restarts.
     pub restored: u64,
-    /// Records that a survivor had and another neither applied nor flushed for.
+    /// The number of records that one surviving peer had and another neither applied nor covered
+    /// with a flush.
     pub lost: u64,
-    /// Flushes of joiners, and of ranges that nobody had.
+    /// The number of flushes by joining peers, and of flushes caused by unrecoverable records.
     pub flushes: [u64; 2],
-    /// Hits older than a bound allows.
+    /// The number of cache hits that violated the staleness bound.
     pub bound_violations: u64,
-    /// Reads that saw the time before their token.
+    /// The number of reads that returned a value older than their consistency token.
     pub tokens_broken: u64,
-    /// Hits older than what the peer had dropped before.
+    /// The number of cache hits older than an invalidation that the peer had already applied.
     pub stale_fills: u64,
-    /// How long it took after mending until all was well.
+    /// The time the mesh took to converge after its faults were healed.
     pub healed_after: Duration,
-    /// How old horizons were while nothing was wrong, in milliseconds, sampled.
+    /// Samples of the horizon lag in the healthy mesh, in milliseconds.
     pub lags: Vec<u32>,
-    /// Everything sent, folded: equal for equal runs.
+    /// A hash of every packet sent. Equal for identical runs.
     pub trace: u64,
-    /// What was found wrong; empty when nothing was.
+    /// A description of each invariant violation. Empty if the run passed.
     pub findings: Vec<String>,
 }

@@ -1,7 +1,7 @@
-//! Values that several peers write together, as lists that are folded or as maps, beside those of `holding`.
+//! Workload of merged (CRDT) values: lists and maps that several peers write concurrently.
 //!
-//! In: writes while everything goes wrong. Out: findings where the holders don't come to have the same, where a write
-//! is lost that a survivor had, counts twice, or is back although whoever removed it had seen it.
+//! Reports replicas that fail to converge, and writes that are lost, counted twice, or resurrected
+//! after a removal that had observed them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,12 +42,12 @@ impl Codec<Vec<u32>> for Lists {
     }
 }
 
-/// What the values are.
+/// The type of merged (CRDT) value that a run writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merged {
-    /// Lists that are folded.
+    /// Lists to which every writer contributes, merged by a fold.
     Lists,
-    /// Fields that are set and removed.
+    /// Maps whose fields are set and removed individually.
     Maps,
 }
 
@@ -169,7 +169,7 @@ impl Run {
                 return run.judge.shared.check(&live, &shown, kind == Merged::Maps);
             }
             let all = holders.iter().map(|(at, one)| (at, one.is_whole(), one.shown()));
-            Some(format!("holders differ: {:?}", all.collect::<Vec<_>>()))
+            Some(format!("replicas diverged: {:?}", all.collect::<Vec<_>>()))
         });
     }
 }

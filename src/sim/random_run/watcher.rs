@@ -81,7 +81,7 @@ impl Run {
             if told < held.0 {
                 let at = watcher.at;
                 let text =
-                    format!("a watcher at {at:?} was told of {origin} to {told}, not {held:?}");
+                    format!("watcher at {at:?} saw {origin} up to {told}; expected {held:?}");
                 self.judge.find(&self.sim, &text);
             }
         }
@@ -182,12 +182,12 @@ impl Watcher {
             (None, None) => true,
         };
         if !is_next {
-            let text = format!("a watcher at {at:?} was told {from} of {origin} after {last:?}");
+            let text = format!("watcher at {at:?} got record {from} of {origin} after {last:?}");
             judge.find(sim, &text);
         }
         let is_missing = matches!(event, WatchEvent::Lagged { .. });
         if is_missing && sim.node(at).logged(origin, Seq(from), Seq(to)).next().is_some() {
-            let text = format!("a watcher was told that {at:?} lacks {from}..={to} of {origin}");
+            let text = format!("watcher at {at:?} got a false gap {from}..={to} of {origin}");
             judge.find(sim, &text);
         }
     }

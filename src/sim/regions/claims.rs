@@ -104,7 +104,7 @@ impl World {
             let found = region.caches[at.0].get(&ITEMS[write.key]);
             if let Some(old) = found.filter(|&found| found < write.version) {
                 self.findings.push(format!(
-                    "{} {at:?} has {old} of item-{}, and knows what was published before {known:?}: {} was at {:?}",
+                    "{} {at:?} caches v{old} of item-{} with watermark {known:?}, but v{} was written at {:?}",
                     region.name, write.key, write.version, write.at
                 ));
             }

@@ -23,7 +23,7 @@ impl Source for Reader<'_> {
         loop {
             if let Some(part) = self.order.next_part() {
                 let is_needless = self.has_all && !matches!(part, Part::Batch(..));
-                assert!(!is_needless, "another region is flushed though all is there: {part:?}");
+                assert!(!is_needless, "unnecessary flush of another region: {part:?}");
                 return Some(part);
             }
             if self.is_late {

@@ -95,7 +95,7 @@ impl World {
                 {
                     let name = &region.name;
                     self.findings.push(format!(
-                        "{name} {at:?} is said to have applied {version} of item-{key}, and has {old}"
+                        "{name} {at:?} reported v{version} of item-{key} as applied but caches v{old}"
                     ));
                 }
             }

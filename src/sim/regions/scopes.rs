@@ -57,7 +57,7 @@ impl Astray {
                 let way: Vec<&str> =
                     run.region.as_deref().into_iter().chain(via).chain([here.as_str()]).collect();
                 let regions: BTreeSet<_> = way.iter().collect();
-                assert_eq!(regions.len(), way.len(), "a record went in a circle: {way:?}");
+                assert_eq!(regions.len(), way.len(), "routing loop: {way:?}");
             }
         }
     }
@@ -107,7 +107,7 @@ impl World {
         for (place, region) in self.regions.iter().enumerate() {
             let (name, found) = (&region.name, &region.astray.found);
             if !found.is_empty() {
-                findings.push(format!("{name} has published {found:x?}, which is not for it"));
+                findings.push(format!("{name} imported out-of-scope records {found:x?}"));
             }
             for Scope { key, from, to, version } in &self.scopes {
                 if place != *from && !to.contains(&place) {
@@ -117,7 +117,7 @@ impl World {
                     let found = region.caches[at.0].get(key);
                     if let Some(old) = found.filter(|found| found != version) {
                         findings.push(format!(
-                            "{name} {at:?} has {old} of {key}, which is at {version}"
+                            "{name} {at:?} caches version {old} of {key}; latest is {version}"
                         ));
                     }
                 }

@@ -206,12 +206,12 @@ impl World {
                     let is_lost = value.is_none() && was_set && !is_deletable(number);
                     if is_back || is_lost {
                         let (name, key) = (&region.name, key(number));
-                        findings.push(format!("{name} {peer:?} has {value:?} of {key}, lost: {is_lost}, back: {is_back}"));
+                        findings.push(format!("{name} {peer:?} has {key} = {value:?}; lost: {is_lost}, resurrected: {is_back}"));
                     }
                 }
             }
             if found.len() > 1 {
-                findings.push(format!("regions have {found:?} of {}", key(number)));
+                findings.push(format!("regions diverged: {found:?} for {}", key(number)));
             }
         }
         findings
