@@ -1,4 +1,7 @@
-//! A user is logged out everywhere: whatever three services know of her sessions is gone before she is told so.
+//! Global logout with tags and acknowledgements.
+//!
+//! Three services cache a user's sessions. One tag invalidation removes them all, and the caller
+//! waits for every peer to acknowledge it before reporting success.
 //!
 //! Run it with `cargo run --example logout`.
 
@@ -6,11 +9,13 @@ use std::convert::Infallible;
 
 use weft::{Cache, EntryOptions, Mesh, WatchEvent, WatchFilter};
 
-/// A session as a service caches it, so that it need not ask for it at each request.
-fn remember(sessions: &Cache<String>, id: &str, user: &str) {
+/// Caches a session, tagged with its user so that all of their sessions can be invalidated at once.
+fn cache_session(sessions: &Cache<String>, id: &str, user: &str) {
     let options = EntryOptions::new().tag(format!("user:{user}"));
-    let session = sessions.reserve(id); // then the service asks the sessions' database
-    assert!(session.fill_with_options(user.to_owned(), &options));
+    // Reserve the key before querying the session database. If an invalidation arrives during the
+    // query, the fill is rejected instead of caching a stale session.
+    let reservation = sessions.reserve(id);
+    assert!(reservation.fill_with_options(user.to_owned(), &options));
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -28,32 +33,38 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         caches.push(mesh.cache::<String>("sessions")?);
     }
     for sessions in &caches {
-        remember(sessions, "phone", "ann");
-        remember(sessions, "laptop", "ann");
-        remember(sessions, "desk", "bob");
+        cache_session(sessions, "phone", "ann");
+        cache_session(sessions, "laptop", "ann");
+        cache_session(sessions, "desk", "bob");
     }
 
-    // Ann ends all of her sessions, at the web service. It waits until the others have applied that.
+    // The web service invalidates all of Ann's sessions and waits for every peer to acknowledge.
     let mut audit = services[1].watch(WatchFilter::namespace("sessions")).await;
     let logout = caches[0].invalidate_tag("user:ann").reason("ann logged out everywhere");
     let acks = logout.acked_by_all().await?;
     for ack in &acks.by {
-        println!("{} has forgotten ann's sessions after {:?}", ack.peer, ack.after);
+        println!("{} acknowledged the logout after {:?}", ack.peer, ack.after);
     }
     for sessions in &caches {
         assert_eq!((sessions.get("phone"), sessions.get("laptop")), (None, None));
-        assert_eq!(sessions.get("desk").as_deref(), Some("bob"), "nobody else is logged out");
+        assert_eq!(sessions.get("desk").as_deref(), Some("bob"), "other users stay logged in");
     }
+
+    // A watcher on any peer sees the reason and the originating peer, which suits an audit log.
     while let Some(event) = audit.next().await {
         if let WatchEvent::Applied(record) = event {
-            println!("audit at api: {} by {}", record.reason.unwrap_or_default(), record.origin);
+            println!(
+                "audit log at api: {} (from {})",
+                record.reason.unwrap_or_default(),
+                record.origin
+            );
             break;
         }
     }
 
-    // Her next request is a miss, and the database knows of no session.
-    let asked = caches[2].get_or_load("phone", async || Ok::<_, Infallible>("nobody".to_owned()));
-    assert_eq!(asked.await?, "nobody");
+    // Ann's next request misses the cache, and the database has no session for her.
+    let user = caches[2].get_or_load("phone", async || Ok::<_, Infallible>("anonymous".to_owned()));
+    assert_eq!(user.await?, "anonymous");
     for mesh in services {
         mesh.leave().await;
     }

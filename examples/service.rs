@@ -1,7 +1,9 @@
-//! A web service over a database, in three processes: a write at one of them is seen at the others, and one may be killed.
+//! A web service with a read-through cache over SQLite, running as three processes.
 //!
-//! Run it with `cargo run --package weft-store --features sqlite --example service`. It starts the three itself, asks them as
-//! clients do, and ends. `serve DATABASE [SEED]` is one of them.
+//! A write at one instance becomes visible at the others, even after an instance is killed.
+//!
+//! Run it with `cargo run --package weft-store --features sqlite --example service`. The example
+//! starts three child processes (`serve DATABASE [SEED]`), sends them HTTP requests, and exits.
 
 use std::env;
 use std::io::{BufRead as _, BufReader};
@@ -17,7 +19,7 @@ use sqlx::SqlitePool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode};
 use weft::{Load, LoadingCache, Mesh};
 
-/// Prices by article, in cents. `None`: there is no such article.
+/// Prices in cents, by article. `None` caches the fact that an article does not exist.
 type Prices = LoadingCache<Option<i64>>;
 
 #[derive(Clone)]
@@ -26,7 +28,7 @@ struct Shop {
     prices: Prices,
 }
 
-/// What a service does: the cache loads from the service's own table, and hears of each write.
+/// Runs one instance of the service.
 async fn serve(database: &str, seed: Option<&str>) -> anyhow::Result<()> {
     let options = SqliteConnectOptions::new().filename(database).create_if_missing(true);
     let options = options.journal_mode(SqliteJournalMode::Wal).busy_timeout(Duration::from_secs(5));
@@ -40,9 +42,10 @@ async fn serve(database: &str, seed: Option<&str>) -> anyhow::Result<()> {
     }
     let mesh = mesh.start().await?;
     let prices = mesh.cache_builder("prices").time_to_live(Duration::from_secs(600));
-    let from = database.clone();
+    // On a miss, the loader reads the price from the database. Each load gets its own pool handle.
+    let pool = database.clone();
     let prices = prices.loader(move |load: Load<Option<i64>>| {
-        let database = from.clone();
+        let database = pool.clone();
         async move {
             let price = sqlx::query_scalar("SELECT price FROM articles WHERE id = ?");
             price.bind(load.text().into_owned()).fetch_optional(&database).await
@@ -50,15 +53,18 @@ async fn serve(database: &str, seed: Option<&str>) -> anyhow::Result<()> {
     });
     let shop = Shop { database, prices: prices.build()? };
 
-    let router = Router::new().route("/prices/{article}", get(show).put(change)).with_state(shop);
+    let router =
+        Router::new().route("/prices/{article}", get(get_price).put(put_price)).with_state(shop);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     mesh.ready().await;
+    // The parent process reads the HTTP and mesh addresses from this line.
     println!("{} {}", listener.local_addr()?, mesh.status().addr);
     axum::serve(listener, router).await?;
     Ok(())
 }
 
-async fn show(
+/// Serves a price from the cache, loading it on a miss.
+async fn get_price(
     State(shop): State<Shop>,
     Path(article): Path<String>,
 ) -> Result<Json<i64>, StatusCode> {
@@ -66,7 +72,8 @@ async fn show(
     price.map(Json).ok_or(StatusCode::NOT_FOUND)
 }
 
-async fn change(
+/// Writes a price to the database and invalidates it at the other instances.
+async fn put_price(
     State(shop): State<Shop>,
     Path(article): Path<String>,
     Json(price): Json<i64>,
@@ -80,7 +87,7 @@ async fn change(
     saved.map(|_| StatusCode::NO_CONTENT).map_err(|_| StatusCode::BAD_GATEWAY)
 }
 
-/// One of the three, as its clients see it.
+/// A child process running the service, with an HTTP client for it. Killed on drop.
 struct Instance {
     process: Child,
     url: String,
@@ -92,10 +99,11 @@ impl Instance {
         let mut command = Command::new(env::current_exe()?);
         command.args(["serve", database]).args(seed).stdout(Stdio::piped());
         let mut process = command.spawn()?;
-        let mut said = String::new();
-        let output = process.stdout.take().context("its output is piped")?;
-        BufReader::new(output).read_line(&mut said)?;
-        let (address, mesh) = said.trim().split_once(' ').context("it did not start")?;
+        let mut line = String::new();
+        let output = process.stdout.take().context("stdout is not piped")?;
+        BufReader::new(output).read_line(&mut line)?;
+        let (address, mesh) =
+            line.trim().split_once(' ').context("the instance failed to start")?;
         Ok(Self { process, url: format!("http://{address}/prices/apple"), mesh: mesh.to_owned() })
     }
 
@@ -108,19 +116,19 @@ impl Instance {
         Ok(())
     }
 
-    /// Returns how long it took until this one has the price.
+    /// Polls until this instance serves `price`, and returns how long that took.
     fn wait_for(&self, price: &str) -> anyhow::Result<Duration> {
-        let began = Instant::now();
+        let start = Instant::now();
         while self.price()? != price {
-            ensure!(began.elapsed() < Duration::from_secs(10), "a stale price is shown");
+            ensure!(start.elapsed() < Duration::from_secs(10), "still stale after 10 s");
         }
-        Ok(began.elapsed())
+        Ok(start.elapsed())
     }
 }
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        // It may have ended already.
+        // Ignore errors: the process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -134,9 +142,9 @@ fn main() -> anyhow::Result<()> {
         let runtime = tokio::runtime::Runtime::new()?;
         return runtime.block_on(serve(database, seed.first().map(String::as_str)));
     }
-    let folder = tempfile::tempdir()?;
-    let database = folder.path().join("shop.db");
-    let database = database.to_str().context("a folder with a plain name")?;
+    let dir = tempfile::tempdir()?;
+    let database = dir.path().join("shop.db");
+    let database = database.to_str().context("the temporary path is not valid UTF-8")?;
     let first = Instance::start(database, None)?;
     let second = Instance::start(database, Some(&first.mesh))?;
     let third = Instance::start(database, Some(&first.mesh))?;
@@ -145,14 +153,14 @@ fn main() -> anyhow::Result<()> {
     for instance in [&first, &second, &third] {
         instance.wait_for("120")?;
     }
-    println!("all three have the price in their caches: 120");
+    println!("all three instances have cached the price 120");
     first.set_price("99")?;
     let after = second.wait_for("99")?.max(third.wait_for("99")?);
-    println!("changed at the first, and seen at the others after {after:?}");
+    println!("a write at instance 1 was visible at instances 2 and 3 after {after:?}");
     drop(first);
     second.set_price("110")?;
     println!(
-        "the first was killed; changed at the second, and seen at the third after {:?}",
+        "killed instance 1; a write at instance 2 was visible at instance 3 after {:?}",
         third.wait_for("110")?
     );
     Ok(())
