@@ -1,7 +1,7 @@
-//! Acknowledgements: what a caller gets who waits until other peers have applied what was published.
+//! Acknowledgements: waits until other peers have applied the records that this peer published.
 //!
-//! In: how many, in how many zones, and for how long to wait. Out: who has confirmed and when, or who has
-//! not. What can't be had is refused before anything is published; see `ack_service` for the loop's side.
+//! This file holds the caller's side. A requirement that the live members cannot meet is rejected
+//! before anything is published. `ack_service` tracks the acknowledgements in the event loop.
 
 use std::fmt;
 use std::pin::{Pin, pin};
@@ -16,6 +16,7 @@ use weft_proto::wire::note::{Priority, Targets};
 
 use super::ack_log::AckResult;
 use super::error::PublishError;
+use super::invalidate::Refusal;
 use super::registry::Registry;
 use super::token::{AckPlace, Request, TokenRequests};
 use weft_cache::TimeSource;
@@ -69,24 +70,46 @@ pub(crate) struct KnownMember {
 /// Boxed: who waits for a round trip does not mind.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Waits until other peers have applied what was published. Made by
-/// [`Invalidate::acked`](crate::Invalidate::acked) and [`Mesh::acked`](crate::Mesh::acked); nothing happens
-/// before it is awaited.
+/// A builder that waits until other peers have applied an invalidation or earlier records.
 ///
-/// Peers are counted that have applied it, or have flushed what it could have touched: none of them returns
-/// what it dropped any more. One that dies after it has confirmed still counts. Where this process had to
-/// take another name or boot, as another one had its own, only what was published since is looked at; until
-/// there is any, this fails with [`AckError::Interrupted`].
+/// Created by [`Invalidate::acked`](crate::Invalidate::acked), [`Mesh::acked`](crate::Mesh::acked)
+/// and their `acked_by_all` variants. Awaiting it returns [`Acks`]. The default
+/// [timeout](Self::timeout) is 30 seconds.
+///
+/// A peer counts once it has applied the record, or has flushed every entry that the record could
+/// affect. Either way, it no longer returns the invalidated values. A peer that fails after it
+/// acknowledged still counts.
+///
+/// If a name conflict forced this process to take a new name or generation, only records published
+/// since then are covered. Until there is one, the wait fails with [`AckError::Interrupted`].
 ///
 /// ```no_run
 /// # async fn example(users: weft::Cache<String>) -> Result<(), weft::AckError> {
 /// let acks = users.invalidate("ann").acked(2).zones(2).await?;
-/// println!("{} was the first, after {:?}", acks.by[0].peer, acks.by[0].after);
+/// println!("{} acknowledged first, after {:?}", acks.by[0].peer, acks.by[0].after);
 /// # Ok(()) }
 /// ```
-#[must_use = "nothing happens until it is awaited"]
+///
+/// # Dropping and cancellation
+///
+/// If it was created from an [`Invalidate`](crate::Invalidate) and is dropped unfinished, the
+/// invalidation still takes effect and only the wait is abandoned. Dropping it publishes nothing
+/// if:
+///
+/// - [`cancel_on_drop`](crate::Invalidate::cancel_on_drop) was called on the invalidation, or
+/// - [`check`](Self::check) or `.await` returned an error that means nothing was published.
+///
+/// # Errors
+///
+/// Awaiting it fails with an [`AckError`]. After [`AckError::Unconfirmed`] and
+/// [`AckError::Interrupted`] the record has been published and is not rolled back. The other
+/// errors mean that the call published nothing.
+#[doc(alias("acknowledgement", "quorum"))]
+#[must_use = "await it to wait for acknowledgements; dropping it does not cancel an invalidation"]
 pub struct Acked<'a> {
     publish: Option<Boxed<'a, Result<(), PublishError>>>,
+    /// Keeps `publish` from taking effect on drop after an error said that nothing was published.
+    refusal: Refusal,
     requests: Arc<TokenRequests>,
     time: TimeSource,
     wanted: Wanted,
@@ -100,6 +123,7 @@ impl<'a> Acked<'a> {
     pub(crate) fn new(registry: &Registry, peers: Option<usize>) -> Self {
         Self {
             publish: None,
+            refusal: Refusal::default(),
             requests: Arc::clone(registry.token_requests()),
             time: registry.time(),
             wanted: Wanted { peers, zones: 0 },
@@ -113,33 +137,49 @@ impl<'a> Acked<'a> {
     pub(super) fn of(
         self,
         publish: Boxed<'a, Result<(), PublishError>>,
+        refusal: Refusal,
         targets: Option<Arc<Targets>>,
         priority: Priority,
     ) -> Self {
-        Self { publish: Some(publish), targets, priority, ..self }
+        Self { publish: Some(publish), refusal, targets, priority, ..self }
     }
 
-    /// Also waits until the peers that have confirmed are in so many zones. Those that name no zone
-    /// are in none.
+    /// Requires the acknowledgements to come from at least `zones` different zones.
+    ///
+    /// This applies in addition to the number of peers. A peer without a zone does not count
+    /// towards it. The default is 0.
     pub const fn zones(mut self, zones: usize) -> Self {
         self.wanted.zones = zones;
         self
     }
 
-    /// Waits for so long at most, from when the record is numbered: 30 seconds unless this is called, and an
-    /// hour whatever it says. Then the caller is told who is missing. Nothing is undone: the record arrives
-    /// there as ever. For room in the publish queue it waits as long; then it fails with
-    /// [`PublishError::Backpressure`], and nothing was changed.
+    /// Sets how long to wait for acknowledgements. The default is 30 seconds, and values above one
+    /// hour are treated as one hour.
+    ///
+    /// The timeout starts when the record gets its sequence number. On expiry the call fails with
+    /// [`AckError::Unconfirmed`], which lists the missing peers. The record is not rolled back and
+    /// is still delivered to them. A zero timeout fails with [`AckError::ZeroTimeout`].
+    ///
+    /// The same limit applies separately to the wait for capacity in the publish queue. If that
+    /// expires, the call fails with [`PublishError::Backpressure`] and changes nothing.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.patience = timeout;
         self
     }
 
-    /// Tells now what would otherwise be refused at the beginning, before anything is published.
+    /// Checks that the live members can meet the requirement, without publishing anything.
+    ///
+    /// Awaiting performs the same check first. If this method returns an error, dropping the
+    /// builder discards its invalidation. If it succeeds, [dropping](Acked) still invalidates.
     ///
     /// # Errors
-    /// [`AckError::TooFewPeers`], [`AckError::TooFewZones`], [`AckError::ZeroTimeout`].
+    ///
+    /// Returns [`AckError::TooFewPeers`], [`AckError::TooFewZones`] or [`AckError::ZeroTimeout`].
     pub fn check(&self) -> Result<(), AckError> {
+        self.check_wanted().inspect_err(|_| self.refusal.set())
+    }
+
+    fn check_wanted(&self) -> Result<(), AckError> {
         if self.patience.is_zero() {
             return Err(AckError::ZeroTimeout);
         }
@@ -158,8 +198,11 @@ impl<'a> Acked<'a> {
 
     async fn run(self) -> Result<Acks, AckError> {
         let place = self.check().and_then(|()| self.requests.place_for_ack());
-        let place = place.inspect_err(|_| self.requests.ack_log().count(AckResult::Refused))?;
-        let Self { publish, requests, time, wanted, targets, priority, patience } = self;
+        let place = place.inspect_err(|_| {
+            self.refusal.set();
+            self.requests.ack_log().count(AckResult::Refused);
+        })?;
+        let Self { publish, refusal, requests, time, wanted, targets, priority, patience } = self;
         let patience = patience.min(PATIENCE_MAX);
         let is_urgent = publish.is_some();
         if let Some(mut publish) = publish {
@@ -168,7 +211,10 @@ impl<'a> Acked<'a> {
                 // There is no room. Nobody else has a timer here that would need no runtime.
                 None => match select(publish, pin!(requests.sleep(&time, patience))).await {
                     Either::Left((published, _)) => published?,
-                    Either::Right(_) => return Err(PublishError::Backpressure.into()),
+                    Either::Right((_, _publish)) => {
+                        refusal.set();
+                        return Err(PublishError::Backpressure.into());
+                    }
                 },
             }
         }
@@ -259,83 +305,104 @@ impl AckReport {
     }
 }
 
-/// Who has applied a record.
+/// The acknowledgements received for a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Acks {
-    /// The publisher's process lifetime.
+    /// The generation of the publishing peer.
+    #[doc(alias = "generation")]
     pub boot: u64,
-    /// Up to which number of the publisher's stream they have applied it: the record's own, or above it
-    /// where others published at the same time.
+    /// The sequence number up to which the peers have applied the publisher's stream.
+    ///
+    /// This is the record's own number, or a higher one if other records were published
+    /// concurrently.
     pub seq: u64,
-    /// Those who have confirmed it, in this order.
+    /// The peers that have acknowledged the record, in order of arrival.
     pub by: Vec<Ack>,
 }
 
-/// One peer's confirmation.
+/// One peer's acknowledgement of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ack {
     /// The peer's name.
     pub peer: String,
-    /// Its zone; empty if it names none.
+    /// The peer's zone, or an empty string if it has none.
     pub zone: String,
-    /// How long after the record was numbered its confirmation arrived.
+    /// The time from when the record got its sequence number until the acknowledgement arrived.
     pub after: Duration,
 }
 
-/// A member that was live when the caller began to wait, and has not confirmed in time.
+/// A member that was live when the wait began but did not acknowledge in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Missing {
     /// The peer's name.
     pub peer: String,
-    /// Whether it still counts as live: then it is slow, or what it says does not arrive here.
+    /// Whether the peer is still live. If so, it is slow or its acknowledgements are being lost.
     pub is_live: bool,
 }
 
-/// Why a caller does not have the acknowledgements it wanted.
+/// An error returned when waiting for acknowledgements.
+///
+/// Only [`Unconfirmed`](Self::Unconfirmed) and [`Interrupted`](Self::Interrupted) occur after
+/// publishing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// It was not published, and nothing was changed.
+    /// The invalidation could not be published, and nothing was changed.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// There are fewer live members. This call published nothing.
-    #[error("{wanted} other peers can't confirm: {live} are live")]
+    /// Fewer other peers are live than must acknowledge. Nothing was published.
+    #[error("not enough live peers to acknowledge: {wanted} required, {live} live")]
     TooFewPeers {
-        /// How many were to confirm.
+        /// The number of acknowledgements required.
         wanted: usize,
-        /// How many there are besides this peer.
+        /// The number of other live peers. For a targeted invalidation, only targets count.
         live: usize,
     },
-    /// The live members name fewer zones. This call published nothing.
-    #[error("peers in {wanted} zones can't confirm: the live ones are in {}: {}", live.len(), live.join(", "))]
+    /// The other live peers span fewer zones than required. Nothing was published.
+    #[error(
+        "not enough zones to acknowledge: {wanted} required, {} with live peers [{}]",
+        live.len(),
+        live.join(", ")
+    )]
     TooFewZones {
-        /// In how many zones peers were to confirm.
+        /// The number of zones required.
         wanted: usize,
-        /// The zones in which there are any.
+        /// The zones that have a live peer other than this one.
         live: Vec<String>,
     },
-    /// Nobody can confirm in no time. This call published nothing.
-    #[error("the timeout is zero")]
+    /// The timeout is zero. Nothing was published.
+    #[error("the acknowledgement timeout must be greater than zero")]
     ZeroTimeout,
-    /// As many callers as there can be wait for acknowledgements. This call published nothing.
-    #[error("{max} callers wait for acknowledgements already, as many as there can be")]
+    /// The limit of 4,096 concurrent waits on this peer was reached. Nothing was published.
+    #[error("too many calls are waiting for acknowledgements (limit {max}); try again later")]
     TooMany {
-        /// How many there can be.
+        /// The maximum number of concurrent waits.
         max: usize,
     },
-    /// Published, applied here and on its way to all; but not confirmed by enough in time. Nothing is undone.
-    #[error("published, but confirmed in time by {} only; missing: {}", acks.by.len(), Names(missing))]
+    /// The timeout expired before enough peers acknowledged.
+    ///
+    /// The record was published and applied on this peer. It is not rolled back, and delivery to
+    /// the other peers continues.
+    #[error(
+        "published, but timed out waiting for acknowledgements: {} received; missing: {}",
+        acks.by.len(),
+        Names(missing)
+    )]
     Unconfirmed {
-        /// Who has confirmed.
+        /// The acknowledgements that arrived in time.
         acks: Acks,
-        /// Who has not.
+        /// The peers that did not acknowledge in time.
         missing: Vec<Missing>,
     },
-    /// Published, but this peer left the mesh, or had to take another name, before enough had confirmed.
-    #[error("published, but this peer left, or took another name, before enough had confirmed")]
+    /// The record was published, but this peer left the mesh or had to change its name before
+    /// enough peers acknowledged.
+    #[error(
+        "published, but this peer left the mesh or changed its name before enough peers \
+         acknowledged"
+    )]
     Interrupted,
 }
 
@@ -351,7 +418,7 @@ impl fmt::Display for Names<'_> {
             write!(f, "{comma}{}{down}", missing.peer)?;
         }
         match self.0.len().saturating_sub(SHOWN) {
-            0 if self.0.is_empty() => f.write_str("nobody that is known"),
+            0 if self.0.is_empty() => f.write_str("no known peer"),
             0 => Ok(()),
             more => write!(f, " and {more} more"),
         }

@@ -1,41 +1,41 @@
-//! Coherence: typed caches over the bare stores, and the path of a write to the other peers.
+//! The coherence layer: typed caches, and the path from a local write to the publish queue.
 //!
-//! In: calls of applications, and invalidations of other peers from the loop. Out: values, and
-//! records in the publish queue. It never touches a socket; its one thread keeps the caches' house.
+//! Application calls read and change the caches and queue records for other peers. The event loop
+//! drains the queue and applies the records that it receives. This layer does no network I/O, and
+//! its only thread is the housekeeper.
 //!
-//! | file | what it holds |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `builder` | settings of a cache |
-//! | `handle` | [`Cache`]: lookups |
-//! | `invalidate` | the builder of invalidations |
-//! | `message` | bytes for those who watch |
-//! | `held` | namespaces whose values the mesh itself holds |
-//! | `lease` | values that stay while somebody keeps alive what they hang on |
-//! | `write` | writes, begun before the source changes and ended after |
-//! | `group` | the same for several keys that change as one |
-//! | `transaction` | changes that a local cache decides by what it holds |
-//! | `push` | values that travel with their change |
-//! | `policy` | how the values of some keys are kept |
-//! | `scope` | to which other regions their changes go |
-//! | `publishing` | three ways to wait for room in the queue |
-//! | `load` | reading through |
-//! | `loading` | caches that load by themselves |
-//! | `entry_options` | how one value is to be kept |
-//! | `reservation` | fills by hand |
-//! | `blocks` | files that are there whole or not at all |
-//! | `resume` | caches that outlive their process |
-//! | `scan` | all entries, one after another |
-//! | `state` | one word for what a cache has of a key |
-//! | `registry` | namespaces by name and number |
-//! | `housekeeper` | the thread that sweeps the caches |
-//! | `publisher` | what each call needs that publishes: hash function and queue |
-//! | `queue` | the bounded queue to the loop |
-//! | `acks`, `ack_service`, `ack_log` | who has applied what was published; the loop's side of it; what became of it |
-//! | `token` | what a write returns, so that later reads don't see the time before it |
-//! | `token_service` | the loop's side of tokens |
-//! | `passing_on` | records of other regions |
-//! | `questions` | what peers ask one another, and the answers |
-//! | `error` | errors |
+//! | `builder` | Cache configuration |
+//! | `handle` | The [`Cache`] handle and lookups |
+//! | `invalidate` | The invalidation builder |
+//! | `message` | Publish/subscribe messages for watchers |
+//! | `held` | Replicated namespaces |
+//! | `lease` | Cache leases |
+//! | `write` | Two-step writes around a change to the source |
+//! | `group` | Atomic writes of several keys |
+//! | `transaction` | Conditional transactions on local caches |
+//! | `push` | Invalidations that include the new value |
+//! | `policy` | Per-key overrides of cache settings |
+//! | `scope` | Rules for which regions receive a change |
+//! | `publishing` | Backpressure: await, block or fail when the publish queue is full |
+//! | `load` | Read-through with single-flight |
+//! | `loading` | Caches with a built-in loader |
+//! | `entry_options` | Per-entry time to live, tags, dependencies and leases |
+//! | `reservation` | Manual loads behind the invalidation fence |
+//! | `blocks` | Checksummed snapshot files, replaced atomically |
+//! | `resume` | Warm restart |
+//! | `scan` | Iteration over entries |
+//! | `state` | The coherence state of a key |
+//! | `registry` | Namespaces by name and index |
+//! | `housekeeper` | The thread that sweeps dead entries |
+//! | `publisher` | Key hashing and queue access for calls that publish |
+//! | `queue` | The bounded publish queue |
+//! | `acks`, `ack_service`, `ack_log` | Acknowledgements: API, event-loop side and outcomes |
+//! | `token`, `token_service` | Consistency tokens: API and event-loop side |
+//! | `passing_on` | Republishing records imported from other regions |
+//! | `questions` | Request/response RPC between peers |
+//! | `error` | Error types |
 
 mod ack_log;
 mod ack_service;
@@ -94,6 +94,8 @@ pub use held::{
 pub(crate) use held::{Comparing, Pieces, answer, is_version};
 pub(crate) use held::{Holder, any_message};
 pub use invalidate::Invalidate;
+#[cfg(feature = "regions")]
+pub(crate) use invalidate::Refusal;
 pub(crate) use invalidate::{Named, Target};
 pub use lease::{Lease, LeaseCall};
 pub use load::{Loaded, Stale};

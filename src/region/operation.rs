@@ -1,7 +1,7 @@
-//! Operations: writes whose way to other regions somebody follows.
+//! Operations: tracks the progress of a write to other regions.
 //!
-//! In: a stage, regions, a time. Out: how far the write is in each. Nobody keeps a table of them: an operation's id is a token, so any
-//! peer can ask, later too, whichever gateways there are then.
+//! No peer keeps a table of operations. An operation's ID is a consistency token, so any peer of
+//! the writer's region can query it at any time, even after a gateway failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::identity;
@@ -19,7 +19,7 @@ use weft_proto::id::{Label, PeerName};
 
 use super::asking::{ASK_EVERY, Asks, Regions};
 use super::progress::{Inquiry, Progress, Stage, first};
-use crate::coherence::{ConsistencyToken, Invalidate, PublishError, has_reached};
+use crate::coherence::{ConsistencyToken, Invalidate, PublishError, Refusal, has_reached};
 use crate::mesh::Mesh;
 use crate::view::OperationStats;
 
@@ -34,62 +34,78 @@ const LOOK: Duration = Duration::from_millis(2_500);
 /// Callers of one peer who wait at a time: as many as a link serves. Beyond it they are refused before they publish.
 const PENDING_MAX: usize = 1_024;
 
-/// A write, and how far it has come.
+/// A write and its progress in other regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Operation {
-    /// For [`Regions::status`] and [`Regions::wait_for`], at any peer of the writer's region.
+    /// The ID to pass to [`Regions::status`] or [`Regions::wait_for`], on any peer of the writer's
+    /// region.
     pub id: ConsistencyToken,
-    /// By region that was asked.
+    /// The progress in each region that was queried, by region name.
     pub regions: BTreeMap<String, Progress>,
 }
 
-/// Why a caller does not know that a write has come as far as it wanted. But for the last two, the call has published nothing.
+/// An error returned when waiting for other regions or querying an operation.
+///
+/// The write has been published after [`TimedOut`](Self::TimedOut), and may have been after
+/// [`Publish`](Self::Publish). The other errors mean that the call published nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum OperationError {
-    /// No gateway carries the namespace.
-    #[error("no gateway carries {0:?} to other regions")]
+    /// No gateway forwards this namespace to other regions.
+    #[error("no gateway forwards namespace {0:?} to other regions")]
     NotCarried(String),
-    /// The write does not go to a region that is to be waited for, or that is its own.
-    #[error("it does not cross to region {0:?}")]
+    /// A region named in [`Wait::in_regions`] does not receive the write, or is this peer's own.
+    #[error("cannot wait for region {0:?}: the write is not forwarded there")]
     NotSentTo(String),
-    /// Its scope, its policy or its targets keep the write in this region.
-    #[error("it stays in this region, by its scope or its targets")]
+    /// The write's scope, key policy or targets restrict it to this region.
+    #[error("cannot wait for other regions: the write's scope or targets keep it in this region")]
     StaysHere,
-    /// No region is named, and none is known.
-    #[error("no region is named, and no gateway of this one is alive to say which there are")]
+    /// No region was named, and no other region is known.
+    #[error(
+        "no other region is known: name the regions to wait for, or check that a gateway is up"
+    )]
     NoRegions,
-    /// The quorum is zero, or more than there are regions that all of the write goes to.
-    #[error("there is no quorum of {wanted} in the {known} other regions that all of it goes to")]
+    /// The quorum is zero, or exceeds the number of other regions that receive the whole write.
+    #[error(
+        "invalid quorum of {wanted}: it must be at least 1 and at most the number of other \
+         regions that receive the whole write ({known})"
+    )]
     TooFewRegions {
-        /// How many were to have it.
+        /// The requested quorum.
         wanted: usize,
-        /// How many it goes to.
+        /// The number of other regions that receive the whole write.
         known: usize,
     },
-    /// The id is of another region.
-    #[error("the operation is of region {0:?}: ask there")]
+    /// The operation ID was issued in another region, which this variant names.
+    #[error("the operation belongs to region {0:?}; query a peer in that region")]
     Foreign(String),
-    /// Nothing crosses in no time.
-    #[error("the timeout is zero")]
+    /// The timeout is zero.
+    #[error("the timeout must be greater than zero")]
     ZeroTimeout,
-    /// As many callers as there can be wait already.
-    #[error("{max} callers wait for other regions already, as many as there can be")]
+    /// The limit of 1,024 concurrent waits on this peer was reached.
+    #[error("too many calls are waiting for other regions (limit {max}); try again later")]
     TooMany {
-        /// How many there can be.
+        /// The maximum number of concurrent waits.
         max: usize,
     },
-    /// As from [`Invalidate::token`].
+    /// Publishing the write or issuing its ID failed.
+    ///
+    /// As with [`Invalidate::token`], [`PublishError::Backpressure`] and [`PublishError::Closed`]
+    /// can concern the ID alone, after the invalidation has taken effect.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// It is published, and goes on its way: only the waiting has ended.
-    #[error("published, but not far enough in time: {0}")]
+    /// The timeout expired before enough regions reached the stage. Contains the progress so far.
+    ///
+    /// The write was published and is not rolled back. Delivery to other regions continues.
+    #[error("published, but timed out waiting for other regions: {0}")]
     TimedOut(Operation),
 }
 
-/// Waits until a write has come to a [`Stage`] in other regions. Made by [`Invalidate::wait`], [`Regions::wait`] and
-/// [`Regions::wait_for`]; to be awaited in a tokio runtime. To drop it abandons the waiting, and nothing else.
+/// A builder that waits until a write reaches a [`Stage`] in other regions.
+///
+/// Created by [`Invalidate::wait`], [`Regions::wait`] and [`Regions::wait_for`]. Awaiting it
+/// returns the [`Operation`]. It must be awaited within a tokio runtime.
 ///
 /// ```no_run
 /// # async fn example(mesh: weft::Mesh, users: weft::Cache<String>) -> Result<(), Box<dyn std::error::Error>> {
@@ -98,11 +114,26 @@ pub enum OperationError {
 /// println!("{done}");
 /// # Ok(()) }
 /// ```
-#[must_use = "nothing happens until it is awaited"]
+///
+/// # Dropping and cancellation
+///
+/// If it was created from an [`Invalidate`] and is dropped unfinished, the invalidation still takes
+/// effect and only the wait is abandoned. Dropping it publishes nothing if:
+///
+/// - [`cancel_on_drop`](Invalidate::cancel_on_drop) was called on the invalidation, or
+/// - [`check`](Self::check) or `.await` returned an error that means nothing was published.
+///
+/// # Errors
+///
+/// Awaiting it fails with an [`OperationError`]. Some errors occur after the write was published.
+#[must_use = "await it to wait for other regions; dropping it does not cancel an invalidation"]
 pub struct Wait<'a> {
     regions: &'a Regions,
     /// Publishes, where that is yet to be done.
     id: BoxFuture<'a, Result<ConsistencyToken, OperationError>>,
+    /// Keeps the invalidation in `id` from taking effect on drop after an error said that nothing
+    /// was published.
+    refusal: Refusal,
     /// Where the write is known: its namespace, and the regions that its parts are limited to.
     namespace: Option<String>,
     scopes: BTreeSet<Option<Arc<[Label]>>>,
@@ -113,24 +144,38 @@ pub struct Wait<'a> {
 }
 
 impl<'a, K: AsRef<[u8]> + Send + 'a> Invalidate<'a, K> {
-    /// Waits until it has come so far in the other regions that it goes to, for 30 seconds: see [`Wait`].
-    pub fn wait(self, regions: &'a Regions, stage: Stage) -> Wait<'a> {
+    /// Invalidates, then waits until the invalidation reaches `stage` in the other regions that
+    /// receive it.
+    ///
+    /// The default timeout is 30 seconds. See [`Wait`] for options, errors and cancellation.
+    pub fn wait(mut self, regions: &'a Regions, stage: Stage) -> Wait<'a> {
         let (namespace, scopes) = (Some(self.namespace().to_owned()), self.regions());
+        let refusal = self.refusal();
         let id = Box::pin(async move {
             self.await?;
             regions.id().await
         });
-        Wait { id, namespace, scopes, patience: INVALIDATION_PATIENCE, ..regions.wait(stage) }
+        Wait {
+            id,
+            refusal,
+            namespace,
+            scopes,
+            patience: INVALIDATION_PATIENCE,
+            ..regions.wait(stage)
+        }
     }
 }
 
 impl Regions {
-    /// Waits until everything that was published through this mesh before has come so far, as far as it crosses: after a write or a held
-    /// value, say. For 60 seconds: see [`Wait`].
+    /// Waits until everything this peer has published so far reaches `stage` in other regions.
+    ///
+    /// Use it after a cache write or a replicated write, for example. It covers only the records
+    /// that gateways forward. The default timeout is 60 seconds. See [`Wait`] for options.
     pub fn wait(&self, stage: Stage) -> Wait<'_> {
         Wait {
             regions: self,
             id: Box::pin(self.id()),
+            refusal: Refusal::default(),
             namespace: None,
             scopes: [None].into(),
             named: None,
@@ -140,16 +185,22 @@ impl Regions {
         }
     }
 
-    /// As [`wait`](Self::wait), for an [operation](Operation::id), or any other token of this region.
+    /// Like [`wait`](Self::wait), but waits for an [operation ID](Operation::id) or any other
+    /// consistency token of this region.
+    ///
+    /// With a token of another region, the wait fails with [`OperationError::Foreign`].
     pub fn wait_for(&self, id: &ConsistencyToken, stage: Stage) -> Wait<'_> {
         let id = self.check_own(id).map(|()| id.clone());
         Wait { id: Box::pin(std::future::ready(id)), ..self.wait(stage) }
     }
 
-    /// How far an operation is in each [other region](Self::names). Takes a round trip, and 2.5 seconds at most.
+    /// Returns the progress of an operation in each [other region](Self::names).
+    ///
+    /// This takes one round trip between regions, and at most 2.5 seconds.
     ///
     /// # Errors
-    /// [`OperationError::Foreign`].
+    ///
+    /// Returns [`OperationError::Foreign`] if `id` was issued in another region.
     pub async fn status(&self, id: &ConsistencyToken) -> Result<Operation, OperationError> {
         self.check_own(id)?;
         let looks = self.names().into_iter().map(|region| async move {
@@ -164,7 +215,7 @@ impl Regions {
         Ok(Operation { id: id.clone(), regions: looks.into_iter().map(or_least).collect() })
     }
 
-    /// What became of the callers who waited at this peer.
+    /// Returns statistics on this peer's waits for other regions.
     #[must_use]
     pub fn stats(&self) -> OperationStats {
         *self.mesh.operations()
@@ -177,10 +228,14 @@ impl Regions {
         }
     }
 
-    /// The id of all that was published through this mesh by now: a token without what this peer has only seen, so that it is short.
+    /// Returns an operation ID that covers everything this peer has published so far.
+    ///
+    /// The ID is a consistency token that leaves out other peers' records, which keeps it short.
     ///
     /// # Errors
-    /// [`OperationError::Publish`].
+    ///
+    /// Returns [`OperationError::Publish`] if the peer has left the mesh or too many token requests
+    /// are pending.
     pub async fn id(&self) -> Result<ConsistencyToken, OperationError> {
         let began_as = PeerName::new(self.mesh.name()).expect("invariant: it has started").id();
         Ok(self.mesh.token().await?.own_part(began_as))
@@ -256,36 +311,57 @@ fn inquiry(region: &str, stage: Stage) -> Inquiry {
 }
 
 impl Wait<'_> {
-    /// Waits for these regions only; the write goes to the others all the same. Unless this is called: for all that the write names, or
-    /// else all that are [known](Regions::names).
+    /// Waits for these regions only. The write is still forwarded to the others.
+    ///
+    /// By default it waits for all regions that the write names, or for all
+    /// [known regions](Regions::names) if it names none.
     pub fn in_regions(mut self, regions: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.named = Some(regions.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Says which namespace was written, so that only gateways answer that carry it. [`Invalidate::wait`] does so by itself.
+    /// Sets the namespace of the write, so that only gateways that forward it report progress.
+    ///
+    /// [`Invalidate::wait`] sets this automatically.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = Some(namespace.into());
         self
     }
 
-    /// Any so many of them are enough, at least one. The writer's own region does not count, nor one that some of the keys don't go to.
+    /// Sets how many of the awaited regions must reach the stage. The minimum is 1, and by default
+    /// all of them must.
+    ///
+    /// The writer's own region does not count, nor does a region that receives only some of the
+    /// keys.
     pub const fn quorum(mut self, regions: usize) -> Self {
         self.quorum = Some(regions);
         self
     }
 
-    /// Waits for so long at most, also for room in the publish queue; an hour whatever it says.
+    /// Sets the timeout, which includes any wait for capacity in the publish queue.
+    ///
+    /// The default is 30 seconds for [`Invalidate::wait`] and 60 seconds otherwise. Values above
+    /// one hour are treated as one hour. A zero timeout fails with [`OperationError::ZeroTimeout`].
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.patience = timeout;
         self
     }
 
-    /// Tells now what would otherwise be refused before anything is published. Returns the regions that it would wait for.
+    /// Validates the wait without publishing anything, and returns the regions it would wait for.
+    ///
+    /// Awaiting performs the same check first. If this method returns an error, dropping the
+    /// builder discards its invalidation. If it succeeds, [dropping](Wait) still invalidates.
     ///
     /// # Errors
-    /// [`OperationError`].
+    ///
+    /// Returns [`OperationError::ZeroTimeout`], [`OperationError::NotCarried`],
+    /// [`OperationError::NotSentTo`], [`OperationError::NoRegions`], [`OperationError::StaysHere`]
+    /// or [`OperationError::TooFewRegions`].
     pub fn check(&self) -> Result<BTreeSet<String>, OperationError> {
+        self.awaited_regions().inspect_err(|_| self.refusal.set())
+    }
+
+    fn awaited_regions(&self) -> Result<BTreeSet<String>, OperationError> {
         if self.patience.is_zero() {
             return Err(OperationError::ZeroTimeout);
         }
@@ -327,10 +403,11 @@ impl Wait<'_> {
 
     async fn run(self) -> Result<Operation, OperationError> {
         let awaited = self.check()?;
-        let Self { regions, id, namespace, stage, quorum, patience, .. } = self;
+        let Self { regions, mut id, refusal, namespace, stage, quorum, patience, .. } = self;
         let (until, wanted) =
             (Instant::now() + patience.min(PATIENCE_MAX), quorum.unwrap_or(awaited.len()));
-        let id = timeout_at(until, id).await.map_err(|_| PublishError::Backpressure)??;
+        let published = timeout_at(until, &mut id).await.inspect_err(|_| refusal.set());
+        let id = published.map_err(|_| PublishError::Backpressure)??;
         let mut all: BTreeMap<_, _> =
             awaited.into_iter().map(|region| (region, Progress::at(Stage::Sent))).collect();
         let pursued = FuturesUnordered::new();
@@ -354,7 +431,7 @@ impl<'a> IntoFuture for Wait<'a> {
             if self.stage == Stage::Sent {
                 return self.run().await;
             }
-            let pending = Pending::begin(&self.regions.mesh)?;
+            let pending = Pending::begin(&self.regions.mesh).inspect_err(|_| self.refusal.set())?;
             let result = self.run().await;
             pending.end(&result);
             result
@@ -403,7 +480,7 @@ impl Drop for Pending<'_> {
 }
 
 impl fmt::Display for Operation {
-    /// As `ap exported, us imported (not at us-3)`.
+    /// Formats the progress by region, for example `ap exported, us imported (not at us-3)`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (region, Progress { stage, laggards, .. })) in self.regions.iter().enumerate() {
             write!(f, "{}{region} {stage}", if at > 0 { ", " } else { "" })?;
