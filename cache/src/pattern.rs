@@ -44,7 +44,6 @@ pub enum InvalidPattern {
     /// The pattern ends with an unescaped backslash.
     #[error("invalid pattern: trailing backslash; use two backslashes to match a literal one")]
     Escape,
-    Escape,
 }
 
 impl Pattern {

@@ -83,7 +83,7 @@ impl Ended {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Performs up to about a millisecond of maintenance, and returns the delay until the next call.
+    /// Does up to about a millisecond of maintenance, and returns the delay until the next call.
     pub fn housekeep(&self) -> Duration {
         if !self.is_here() {
             return SWEEP_EVERY;

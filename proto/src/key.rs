@@ -85,7 +85,7 @@ pub enum KeyError {
     #[error("cannot drop key {0}: it encrypts outgoing packets; switch to another key first")]
     InUse(KeyId),
     /// The peer was started without a key, and encryption cannot be enabled at run time.
-    #[error("this peer was started without a key; restart it with a key to enable encryption")]
+    #[error("this peer was started without a key; restart all peers with a key to encrypt")]
     NoKeys,
 }
 

@@ -1,15 +1,15 @@
-//! Hybrid logical clock: calendar milliseconds with a counter that keeps causality.
+//! Hybrid logical clock (HLC): wall-clock milliseconds plus a counter that preserves causality.
 //!
-//! A pure function of what was seen last and the calendar time handed in. Skewed calendars can
-//! only mis-order writes that were concurrent anyway; a stamp too far ahead is refused so that one
-//! broken clock can't drag the whole mesh into the future.
+//! The clock is a pure function of the latest timestamp seen and the wall-clock time passed in.
+//! Clock skew can reorder only concurrent writes. Timestamps too far in the future are rejected, so
+//! one broken clock cannot advance the whole mesh.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::time::Wall;
 
-/// How far ahead of the local calendar a peer's stamp may be before it is not followed.
+/// Maximum lead of a peer's timestamp over the local wall clock. Later timestamps are ignored.
 ///
 /// NTP keeps hosts within tens of milliseconds; a minute leaves room for hosts without it.
 pub const HLC_AHEAD_MAX: Duration = Duration::from_secs(60);
@@ -21,13 +21,13 @@ const COUNTER_BITS: u32 = 16;
 pub struct Hlc(pub u64);
 
 impl Hlc {
-    /// The calendar part, in milliseconds since the Unix epoch.
+    /// Returns the wall-clock part, in milliseconds since the Unix epoch.
     #[must_use]
     pub const fn millis(self) -> u64 {
         self.0 >> COUNTER_BITS
     }
 
-    /// The counter part.
+    /// Returns the logical counter.
     #[must_use]
     pub const fn counter(self) -> u64 {
         self.0 & ((1 << COUNTER_BITS) - 1)
@@ -50,33 +50,33 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// A peer's stamp lies too far in the future and was not followed; the clock did not change.
+/// The error returned for a timestamp too far in the future. The clock is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("stamp {stamp} is {ahead_ms} ms ahead of the local calendar")]
+#[error("timestamp {stamp} is {ahead_ms} ms ahead of the local clock; check clock synchronisation")]
 pub struct TooFarAhead {
-    /// The stamp that was refused.
+    /// The rejected timestamp.
     pub stamp: Hlc,
-    /// By how much it led the local calendar, in milliseconds.
+    /// Its lead over the local wall clock, in milliseconds.
     pub ahead_ms: u64,
 }
 
-/// The clock of one peer.
+/// A peer's hybrid logical clock.
 #[derive(Clone, Debug, Default)]
 pub struct HybridClock {
     last: u64,
 }
 
 impl HybridClock {
-    /// A stamp above every stamp given or followed before.
+    /// Returns a timestamp greater than all timestamps issued or observed so far.
     pub fn tick(&mut self, wall: Wall) -> Hlc {
         self.last = Hlc::at(wall).max(self.last + 1);
         Hlc(self.last)
     }
 
-    /// Follows a stamp that arrived, so that later ticks lie above it.
+    /// Advances the clock to a received timestamp, so that later ticks are greater.
     ///
     /// # Errors
-    /// [`TooFarAhead`] when it leads the local calendar by more than [`HLC_AHEAD_MAX`].
+    /// Returns [`TooFarAhead`] if it leads the local wall clock by more than [`HLC_AHEAD_MAX`].
     pub fn observe(&mut self, stamp: Hlc, wall: Wall) -> Result<(), TooFarAhead> {
         let ahead_ms = stamp.millis().saturating_sub(wall.as_millis());
         if u128::from(ahead_ms) > HLC_AHEAD_MAX.as_millis() {

@@ -1,3 +1,3 @@
-//! The clock that versions records: hybrid logical time.
+//! The hybrid logical clock that timestamps records.
 
 pub mod hlc;

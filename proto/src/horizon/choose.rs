@@ -1,9 +1,9 @@
-//! Whom to ask, so that everybody hears of everybody within two or three questions' time, and the
-//! cost does not grow with pairs.
+//! Selection of peers for freshness queries. Proofs reach every peer in two or three rounds, at a
+//! cost that is not quadratic in the mesh size.
 //!
-//! Each part of the streams has two keepers, which all peers find by hashing. A keeper asks every
-//! origin of its part directly and a keeper of each other part for that part; everybody else asks
-//! one keeper for everything. Views need not agree: a wrong choice costs freshness, never truth.
+//! The streams are divided into parts, and hashing selects two *keepers* (aggregators) per part. A
+//! keeper queries every origin in its part, and one keeper of each other part. Other peers query
+//! one keeper for everything. Inconsistent member lists reduce freshness but never correctness.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,18 +1,20 @@
-//! The horizon: up to which moment everything that members issued is applied here.
+//! The freshness watermark (horizon): the time before which every issued record is applied locally.
 //!
-//! In: questions and answers, what is applied, who is live. Out: whom to ask, answers, and one
-//! moment on this peer's own clock. No clocks are compared: B asks A at B's moment t0; A first
-//! numbers everything that was queued when the question arrived, then tells its head. Once B has
-//! applied that head, everything A issued before t0 is applied at B. The same proof passed on by C
-//! has an age on C's clock, and B takes t0 less that age, once it has applied what C knows of.
+//! The watermark is an instant on this peer's monotonic clock, and no clocks are compared. B
+//! queries A at B's time t0. A assigns sequence numbers to everything that was queued when the
+//! query arrived, and replies with its head. Once B has applied that head, everything that A issued
+//! before t0 is applied at B. If C relays such a proof, it reports the proof's age on its own
+//! clock, and B uses t0 minus that age once it has applied the heads that C knows.
 //!
-//! An answer counts only when its asker knows every stream that the answerer knows: so a joiner
-//! whom one member knows can't be overlooked by anybody who relies on that member, or on one who
-//! does. The horizon is the least moment over all streams that are not both over and applied. What
-//! is over: a stream whose origin said farewell, one that a newer life of its peer has followed,
-//! and one that an operator had forgotten. A stream of a peer that was declared dead is not over.
+//! A reply counts only if the requester knows every stream that the responder knows. A joining peer
+//! that one member knows therefore cannot be overlooked by any peer that relies on that member,
+//! directly or indirectly.
 //!
-//! This module sends nothing, and knows nothing of the driver's queue but its length.
+//! The watermark is the minimum over all streams, except those that are both closed and fully
+//! applied. A stream is closed when its origin leaves gracefully, is superseded by a newer
+//! generation, or is forgotten by an operator. Being declared down does not close a stream.
+//!
+//! This module sends nothing itself, and knows only the length of the driver's queue.
 
 mod choose;
 mod queries;
@@ -57,22 +59,23 @@ const _: () = assert!(
 /// Members up to which a new one is asked at once, by all: above it the keepers' turn is soon enough.
 const ASKED_AT_ONCE_MAX: usize = 64;
 
-/// What a peer that was declared dead does to the horizon.
+/// How a peer that was declared down affects the watermark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
-    /// It stops counting after a grace, and counts again when it is back and caught up.
+    /// The peer is excluded after a grace period, and included again once it has returned and its
+    /// stream is caught up.
     #[default]
     Available,
-    /// The horizon stands still: it may be alive across a split.
+    /// The watermark stops advancing, because the peer may be alive beyond a partition.
     Strict,
 }
 
-/// How the horizon is reckoned.
+/// Configuration of the freshness watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HorizonConfig {
-    /// What dead peers do.
+    /// How down peers affect the watermark.
     pub policy: Policy,
-    /// How long a dead peer still counts under [`Policy::Available`].
+    /// How long a down peer still holds back the watermark under [`Policy::Available`].
     pub grace: Duration,
 }
 
@@ -83,19 +86,19 @@ impl Default for HorizonConfig {
     }
 }
 
-/// How the horizon stands.
+/// A snapshot of the watermark's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HorizonView {
-    /// Everything issued before this moment is applied here; `None` while nothing is proven.
+    /// Every record issued before this instant is applied locally. `None` before the first proof.
     pub proven: Option<Instant>,
-    /// What dead peers do.
+    /// How down peers affect the watermark.
     pub policy: Policy,
-    /// Streams that the bound leaves out, as their origins can't be reached; a day after they were lost
-    /// they are taken for gone.
+    /// Number of streams excluded because their origins are unreachable. After a day, such an
+    /// origin is treated as gone.
     pub excluded: usize,
-    /// Streams that it waits for.
+    /// Number of streams that the watermark covers.
     pub counted: usize,
-    /// The stream that holds it back most.
+    /// The stream that holds the watermark back the most.
     pub held_by: Option<Origin>,
 }
 
@@ -129,10 +132,10 @@ impl<I: Iterator<Item = (Origin, Seq, Seq)>> Marks<'_, I> {
     }
 }
 
-/// The moment up to which everything that members issued is applied here, and what proves it.
+/// The state machine that computes the freshness watermark from per-stream proofs.
 #[derive(Debug)]
 pub struct Horizon {
-    /// Questions of others that wait for the publish queue.
+    /// Queries from other peers that are waiting for the publish queue.
     pub replies: Replies,
     config: HorizonConfig,
     tracks: BTreeMap<Origin, Track>,
@@ -158,7 +161,7 @@ pub struct Horizon {
 }
 
 impl Horizon {
-    /// A horizon with nothing proven.
+    /// Creates a watermark with no proofs.
     #[must_use]
     pub fn new(config: HorizonConfig) -> Self {
         let view = HorizonView {
@@ -188,15 +191,16 @@ impl Horizon {
         }
     }
 
-    /// How it stands.
+    /// Returns a snapshot of the current state.
     #[must_use]
     pub const fn view(&self) -> HorizonView {
         self.view
     }
 
-    /// Whether the bound leaves this stream out: its origin could not be reached, and not all of it has
-    /// been applied since, even if it is known to be over by now. While it leaves out any, streams that
-    /// nobody here has heard of may be among them.
+    /// Returns `true` if the watermark excludes this stream: its origin was unreachable and the
+    /// stream has not been fully applied since, even if it is now closed.
+    ///
+    /// While any stream is excluded, unknown streams may be excluded too.
     #[must_use]
     pub fn leaves_out(&self, origin: Origin, streams: &Streams) -> bool {
         let is_excluded =
@@ -206,18 +210,18 @@ impl Horizon {
 
     // Members.
 
-    /// There are others, it is said: a peer that has met nobody is not alone, but early.
+    /// Declares that other peers exist, so that an empty member list does not prove freshness.
     pub const fn expect_others(&mut self) {
         self.expects_others = true;
     }
 
-    /// Whether this was ever said, or a member was live.
+    /// Returns `true` if other peers were declared to exist, or any member has been live.
     #[must_use]
     pub const fn expects_others(&self) -> bool {
         self.expects_others
     }
 
-    /// A member is live in this lifetime.
+    /// Records that this generation of a member is live.
     pub fn up(&mut self, origin: Origin, streams: &Streams, now: Instant) {
         self.expects_others = true;
         let before = self.live.insert(origin.peer, origin.boot);
@@ -238,7 +242,7 @@ impl Horizon {
         }
     }
 
-    /// A member is no longer live.
+    /// Records that a member is no longer live.
     pub fn down(&mut self, peer: PeerId, now: Instant) {
         if let Some(boot) = self.live.remove(&peer) {
             self.gone(Origin { peer, boot }, now);
@@ -254,8 +258,9 @@ impl Horizon {
         }
     }
 
-    /// The newest boot of our own name, if a stream is known with a later one than ours: that of a
-    /// life before this one, when the calendar fell back in between. It may have issued nothing.
+    /// Returns the highest known generation of this peer's name, if it exceeds the current one.
+    ///
+    /// This happens if the wall clock went back between restarts. That stream may be empty.
     #[must_use]
     pub fn later_life(&self, own: Origin) -> Option<Boot> {
         let newest = Origin { boot: Boot(u64::MAX), ..own };
@@ -263,12 +268,12 @@ impl Horizon {
         (last.peer == own.peer && last.boot > own.boot).then_some(last.boot)
     }
 
-    /// This peer goes on under another name: it finds the keepers anew.
+    /// Selects the keepers again after this peer has changed its name.
     pub fn renamed(&mut self) {
         self.keepers.clear();
     }
 
-    /// Nothing follows `head` in this stream: its origin said so, or somebody who knows.
+    /// Closes a stream at `head`, as reported by its origin or by another peer.
     pub fn close(&mut self, origin: Origin, head: Seq) {
         if let Some(track) = self.tracks.get_mut(&origin) {
             track.closed = track.closed.max(Some(head));
@@ -276,8 +281,8 @@ impl Horizon {
         }
     }
 
-    /// An operator says that this peer is gone for good: its streams are over as far as they are
-    /// known. A live member is not forgotten. Returns how many streams that was.
+    /// Closes a peer's streams at their known heads, at an operator's request, and returns their
+    /// number. Has no effect on a live member.
     pub fn forget(&mut self, peer: PeerId, streams: &Streams) -> usize {
         let of_peer = Origin { peer, boot: Boot(0) }..=Origin { peer, boot: Boot(u64::MAX) };
         let mut forgotten = 0;
@@ -293,7 +298,7 @@ impl Horizon {
 
     // Streams.
 
-    /// A stream exists, though nothing of it may have been heard.
+    /// Records that a stream exists, even if none of its records has been received.
     pub fn learn(&mut self, origin: Origin, now: Instant) {
         if self.tracks.contains_key(&origin) {
             return;
@@ -342,7 +347,7 @@ impl Horizon {
 
     // Questions.
 
-    /// The questions that are due.
+    /// Returns the queries that are due, with their recipients.
     pub fn due(
         &mut self,
         now: Instant,
@@ -397,13 +402,13 @@ impl Horizon {
         whom.into_iter().map(ask).collect()
     }
 
-    /// Whether a listing belongs to a question under way; others mean nothing.
+    /// Returns `true` if a listing belongs to an outstanding query. Other listings are ignored.
     #[must_use]
     pub fn expects(&self, from: PeerId, nonce: u64) -> bool {
         self.queries.is_under_way(from, nonce)
     }
 
-    /// Takes an answer. The caller has told the streams of its head.
+    /// Processes a reply. The caller must first pass its head to `streams`.
     pub fn answered(
         &mut self,
         from: Origin,
@@ -416,7 +421,7 @@ impl Horizon {
         }
     }
 
-    /// Takes a listing. The caller has told the streams of what is in it.
+    /// Processes a listing. The caller must first pass its entries to `streams`.
     pub fn listed(&mut self, from: Origin, listing: &Listing, streams: &Streams, now: Instant) {
         self.follow(streams, now);
         for &(origin, head) in &listing.entries {
@@ -488,12 +493,12 @@ impl Horizon {
 
     // Reckoning.
 
-    /// Records were applied: proofs may have been waiting for them.
+    /// Records that more of a stream was applied, which may complete pending proofs.
     pub fn applied(&mut self, origin: Origin) {
         self.stale |= self.tracks.get(&origin).is_some_and(Track::is_waiting);
     }
 
-    /// Reckons anew, if there is reason to.
+    /// Recomputes the watermark if its inputs have changed.
     pub fn reckon(&mut self, streams: &Streams, now: Instant) {
         if !self.stale || now < self.reckoned_at + RECKON_EVERY {
             return;
@@ -558,7 +563,7 @@ impl Horizon {
         self.joined = streams.joined();
     }
 
-    /// When this module next has something to do by itself.
+    /// Returns the next deadline.
     #[must_use]
     pub fn poll_timeout(&self) -> Instant {
         let newcomers = (!self.newcomers.is_empty()).then_some(Instant::ZERO);
@@ -570,7 +575,7 @@ impl Horizon {
             .unwrap_or(self.next_ask)
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         self.queries.check_invariants();
         assert!(self.tracks.len() <= TRACKS_MAX, "too many tracks");

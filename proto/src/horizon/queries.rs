@@ -1,7 +1,7 @@
-//! Questions under way, and what came back of their answers so far.
+//! Outstanding freshness queries and their partial responses.
 //!
-//! An answer and its listings travel in any order and may be doubled or lost; it counts only when
-//! all of it is here. Until then what was listed is held, within [`LISTED_HELD_MAX`].
+//! A reply and its listings may be reordered, duplicated or lost. A response counts only when it is
+//! complete. Until then its listings are buffered, up to [`LISTED_HELD_MAX`] entries.
 
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ impl OpenQueries {
         Some(asked)
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
         assert!(self.under_way.len() <= QUERIES_MAX, "too many questions");
         let held: usize = self.under_way.values().map(|asked| asked.listed.len()).sum();

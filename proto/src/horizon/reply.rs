@@ -1,7 +1,7 @@
-//! Answers: what this peer can vouch for, and to whom it owes that.
+//! Replies to freshness queries.
 //!
-//! A question is answered when everything that was queued as it arrived has its number. The driver
-//! says how much that is, and hands it over in order; until then questions wait.
+//! A query is answered once every record that was queued when it arrived has a sequence number. The
+//! driver reports its queue length and publishes the records in order.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::wire::section::{
 /// How many records wait, by [priority](Priority).
 type Queued = [usize; Priority::COUNT];
 
-/// Questions that wait for the publish queue. One for each member at most: a newer one replaces it.
+/// Queries waiting for the publish queue. A member's newer query replaces its older one.
 #[derive(Debug, Default)]
 pub struct Replies {
     arrived: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
@@ -30,15 +30,16 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// A live member asks.
+    /// Records a query from a live member.
     pub fn asked(&mut self, from: Origin, query: FreshnessQuery) {
         self.arrived.insert(from.peer, (from, query));
     }
 
-    /// The driver's queue holds so many records now, which was read after everything that has
-    /// arrived so far was handed in.
+    /// Records the driver's queue lengths, which must be read after all received packets were
+    /// processed.
     ///
-    /// Each priority is counted by itself: what goes ahead later must not stand for what waits since.
+    /// Priorities are counted separately, so a later high-priority record is not mistaken for an
+    /// earlier one that is still waiting.
     pub fn queued(&mut self, now: Instant, queued: Queued) {
         if let Some((_, left)) = &mut self.mark {
             *left = std::array::from_fn(|at| queued[at].min(left[at]));
@@ -49,7 +50,7 @@ impl Replies {
         }
     }
 
-    /// A record left the queue and was taken.
+    /// Records that one record has left the driver's queue.
     pub const fn took_one(&mut self, priority: Priority) {
         if let Some((_, left)) = &mut self.mark {
             let left = &mut left[priority as usize];
@@ -57,14 +58,14 @@ impl Replies {
         }
     }
 
-    /// Whether questions can be answered now.
+    /// Returns `true` if some queries can be answered now.
     #[must_use]
     pub fn are_ready(&self) -> bool {
         self.mark.is_some_and(|(_, left)| left == Queued::default())
     }
 
-    /// Takes the questions that can be answered, and when they were marked. The caller has numbered
-    /// everything it took.
+    /// Removes and returns the queries that can be answered, with the time at which the queue was
+    /// measured for them. The caller must have numbered all dequeued records.
     pub fn take_ready(&mut self) -> Option<(Instant, Vec<(Origin, FreshnessQuery)>)> {
         let (at, _) = self.mark.take_if(|(_, left)| *left == Queued::default())?;
         Some((at, std::mem::take(&mut self.marked).into_values().collect()))
@@ -90,7 +91,7 @@ impl Horizon {
         (of_streams, of_heads)
     }
 
-    /// Answers a question as of `at`, which is after it arrived.
+    /// Builds the response to a query as of `at`, which must be after the query arrived.
     pub fn answer(
         &mut self,
         asker: Origin,

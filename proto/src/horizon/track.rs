@@ -1,8 +1,8 @@
-//! What is proven about one stream.
+//! Freshness proofs for one stream.
 //!
-//! A *proof* is a head and a moment on this peer's clock: everything the stream issued before that
-//! moment has a number up to that head. It can be passed on at once, and it moves the horizon as
-//! soon as the head is applied here.
+//! A *proof* is a head and an instant on this peer's clock: every record that the stream issued
+//! before that instant is at or below the head. A proof can be relayed at once, and advances the
+//! watermark as soon as its head is applied locally.
 
 use crate::id::Seq;
 use crate::limits::{LOST_MEMBER_AGE, PROOFS_WAITING_MAX};
@@ -104,7 +104,7 @@ impl Track {
         }
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
         assert!(self.waiting.len() <= PROOFS_WAITING_MAX, "too many proofs wait");
         assert!(self.waiting.is_sorted(), "proofs wait in order");

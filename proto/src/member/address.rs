@@ -1,12 +1,12 @@
-//! Where others reach this peer: the address that it tells them, and by which they find it.
+//! Selection of the address that this peer advertises.
 //!
-//! A peer that is bound to all addresses of its host can't know by itself which one leads to it, and
-//! they change while it runs. The driver says which addresses there are; hellos name the one that
-//! they are sent to.
+//! A peer bound to all interfaces cannot know which of its addresses is reachable, and they may
+//! change while it runs. The driver supplies the candidates, and each hello names the address it
+//! was sent to.
 //!
-//! What a hello says counts only if the address is one of the host's, and only while the one that the
-//! peer tells has led nobody here. So neither a lie nor a translated address (NAT) makes a peer send
-//! others to somebody else, and a mesh that works is left as it is.
+//! An address from a hello is adopted only if it belongs to this host and no peer has reached the
+//! current one. A forged or NAT-translated address therefore cannot redirect peers to another host,
+//! and a working mesh is not disturbed.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use super::machine::Membership;
 use super::view::MemberEvent;
 use crate::time::Instant;
 
-/// Addresses of the host that are kept in mind; further ones are not tried.
+/// Maximum number of candidate host addresses. Further addresses are ignored.
 pub const ADDRESSES_MAX: usize = 64;
 /// A peer that found this one has had so long to come in by the address that it was told. Shorter than the
 /// time between the first two questions to a seed, so that the second answer decides.
@@ -31,25 +31,25 @@ const TOLD_FOR: Duration = Duration::from_secs(60);
 /// A peer that comes back from a split is not reached for a moment, which is no fault.
 const UNREACHED_FOR: Duration = Duration::from_secs(5);
 
-/// The last answer to a question who is there: for people who wonder why a peer is alone.
+/// The latest hello reply, kept to diagnose why a peer is isolated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answered {
-    /// Who answered, and where it says that it is reached.
+    /// The responder, including its advertised address.
     pub by: Identity,
-    /// Where the answer came from.
+    /// The reply's source address.
     pub from: SocketAddr,
-    /// Where the answer was sent to: how it sees this peer.
+    /// The reply's destination address, which is this peer's address as the responder sees it.
     pub to: SocketAddr,
     /// When.
     at: Instant,
 }
 
-/// A member that asks for the way in, and is not reached where it says.
+/// A member that is trying to join but is unreachable at its advertised address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreached {
-    /// Who, and where it says that it is reached.
+    /// The member, including its advertised address.
     pub who: Identity,
-    /// Where it asks from.
+    /// The source address of its requests.
     pub from: SocketAddr,
     since: Instant,
     at: Instant,
@@ -66,9 +66,11 @@ pub(super) struct Addresses {
 }
 
 impl Membership {
-    /// The addresses of the host at which this peer listens, the likeliest first; at most
-    /// [`ADDRESSES_MAX`] count. When the one that others were told is not among them any more, they
-    /// are told the first. Not to be called for a peer that was given an address to tell.
+    /// Sets the host addresses that this peer listens on, in order of preference. At most
+    /// [`ADDRESSES_MAX`] are used.
+    ///
+    /// If the advertised address is not in the list, the first one is advertised instead. Do not
+    /// call this if an advertised address was configured.
     pub fn set_addresses(&mut self, now: Instant, mut own: Vec<SocketAddr>) {
         // A host that has lost its network gets it back, mostly with the same address.
         let Some(&first) = own.first().filter(|_| !self.has_left()) else { return };
@@ -111,7 +113,7 @@ impl Membership {
         self.addresses.answered = Some(Answered { by: hello.from.clone(), from, to, at: now });
     }
 
-    /// Who answered last, within a minute.
+    /// Returns the latest hello reply, if it arrived in the last minute.
     #[must_use]
     pub fn answered(&self, now: Instant) -> Option<&Answered> {
         self.addresses.answered.as_ref().filter(|answered| now < answered.at + TOLD_FOR)
@@ -136,7 +138,8 @@ impl Membership {
         unreached.push_back(Unreached { who: who.clone(), from, since, at: now });
     }
 
-    /// Members that asked within a minute and are not reached at the address that they tell.
+    /// Returns the members that sent a hello in the last minute but are unreachable at their
+    /// advertised address.
     pub fn unreached(&self, now: Instant) -> impl Iterator<Item = &Unreached> {
         self.addresses.unreached.iter().filter(move |known| {
             let is_lasting = known.at >= known.since + UNREACHED_FOR;

@@ -1,8 +1,8 @@
-//! Members as bytes: reading and writing identities, member records and whole SWIM messages.
+//! Binary codec for identities, member records and SWIM messages.
 //!
-//! Every read is checked against what is left and against the limits of `limits`; a record has
-//! exactly one encoding, so what decodes encodes to the same bytes. Integers are little-endian,
-//! but for the record count, which foca writes itself and in network order.
+//! Every read is checked against the remaining input and the constants in `limits`. The encoding is
+//! canonical, so a decoded record encodes to the same bytes. Integers are little-endian, except the
+//! record count, which foca writes in network byte order.
 //!
 //! ```text
 //! identity  flags u8 · name (u8 length + bytes) · ip 4|16 · port u16 · boot u64 · [bump u32] · [region] · [zone]
@@ -35,26 +35,26 @@ const FLAG_ZONE: u8 = 8;
 const FLAG_LEAVING: u8 = 16;
 const FLAGS_KNOWN: u8 = FLAG_IPV6 | FLAG_BUMP | FLAG_REGION | FLAG_ZONE | FLAG_LEAVING;
 
-/// Why bytes are not a membership message.
+/// An error from decoding a membership message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// The bytes end within a field.
-    #[error("cut short")]
+    /// The input ends inside a field.
+    #[error("unexpected end of message")]
     Truncated,
-    /// Bytes follow where the message should have ended.
-    #[error("bytes after the end")]
+    /// Bytes follow the end of the message.
+    #[error("trailing bytes after the message")]
     Trailing,
-    /// A name or label has a length or a character it may not have.
-    #[error("bad name")]
+    /// A name or label has an invalid length or character.
+    #[error("invalid name or label")]
     Name,
-    /// An address no member can have: port 0, unspecified, or multicast.
-    #[error("bad address")]
+    /// An address has port 0, or is unspecified or multicast.
+    #[error("invalid member address")]
     Address,
-    /// A flag, kind or state this version doesn't know, or a field that is not in its one form.
+    /// A flag, kind or state is unknown, or a field is not in canonical form.
     #[error("unknown or non-canonical value")]
     Value,
-    /// More records announced than the bytes could hold.
-    #[error("record count exceeds the bytes")]
+    /// The declared number of records cannot fit in the input.
+    #[error("record count exceeds the message length")]
     Count,
 }
 
@@ -313,7 +313,7 @@ impl Packet {
 /// Why foca could not write something; it then leaves it for the next packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum EncodeError {
-    #[error("no room left in the packet")]
+    #[error("membership message does not fit in the packet")]
     Full,
     #[error("broadcasts are not used")]
     Broadcast,

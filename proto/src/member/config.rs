@@ -1,4 +1,4 @@
-//! How patient the failure detector is, and how that grows with the mesh.
+//! Failure detector timings, and how they scale with the size of the mesh.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -18,33 +18,34 @@ const TRANSMISSIONS_LEAST: u32 = 9;
 
 /// Timings and sizes of the membership protocol.
 ///
-/// All peers of a mesh should use the same; peers that differ still understand each other.
+/// All peers of a mesh should use the same values, but peers with different values interoperate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberConfig {
-    /// How often one other member is probed, and how long a probe may take in all.
+    /// Interval between probes, which is also the total time allowed for one probe.
     pub probe_period: Duration,
-    /// How long the direct answer may take before others are asked to probe. Below a third of
-    /// `probe_period`, so that the indirect answer has time to come.
+    /// Timeout for a direct probe before indirect probes start. Keep it below a third of
+    /// `probe_period`, so that indirect replies can arrive in time.
     pub probe_rtt: Duration,
-    /// How many others are asked.
+    /// Number of members asked to probe indirectly.
     pub probe_helpers: usize,
-    /// How long a suspect has to refute, in a mesh of up to ten; grows by a third with each factor of ten.
+    /// Time that a suspect has to refute, in a mesh of up to ten peers. It grows by a third for
+    /// each factor of ten in mesh size.
     pub suspect_to_down: Duration,
-    /// How often news about members travel. Nothing is sent when there are none.
+    /// Interval between gossip rounds. Nothing is sent if there are no updates.
     pub gossip_period: Duration,
-    /// To how many.
+    /// Number of members contacted in each gossip round.
     pub gossip_fanout: usize,
-    /// How often a random member is asked for its members.
+    /// Interval between member list requests to a random member.
     pub announce_period: Duration,
-    /// How often two members believed down are told that we are here.
+    /// Interval between announcements to two members that are believed to be down.
     pub announce_down_period: Duration,
-    /// How long a member that is gone is remembered. Shorter, and old news could revive it.
+    /// How long a down member is remembered. If this is too short, old gossip can revive it.
     pub remove_down_after: Duration,
 }
 
 impl MemberConfig {
-    /// For peers within a data centre: a crash is known everywhere in two and a half seconds with
-    /// five peers, and in five with fifty.
+    /// Returns settings for peers in one data centre. All peers learn of a crash in about 2.5
+    /// seconds with 5 peers, and in about 5 seconds with 50.
     #[must_use]
     pub const fn lan() -> Self {
         Self {

@@ -1,9 +1,9 @@
-//! Whom to ask for the way into the mesh, and when: seeds, the remembered dead, the multicast
-//! group, and whoever seems to have our name.
+//! The discovery schedule: when to send hellos to seeds, down members, the multicast group, and
+//! processes that appear to have this peer's name.
 //!
-//! Seeds and the dead are asked for ever, ever more rarely, so that a split of any length heals
-//! without a restart. The machine sends what [`poll`](Contacts::poll) returns; this table only
-//! keeps the schedule and the numbers of the asks that are out.
+//! Seeds and down members are retried indefinitely with backoff, so a partition of any duration
+//! heals without a restart. This table holds only the schedule and the outstanding nonces. The
+//! state machine sends what [`poll`](Contacts::poll) returns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -16,9 +16,9 @@ use super::transmit::Target;
 use crate::id::{Boot, PeerId};
 use crate::time::Instant;
 
-/// Seeds beyond this are ignored: a DNS name with more addresses than this adds nothing.
+/// Maximum number of seeds. Further addresses, for example from a large DNS record, are ignored.
 pub const SEEDS_MAX: usize = 256;
-/// Members that went down and are still asked for; the longest gone is given up for a new one.
+/// Maximum number of down members to retry. At the limit, the one down longest is dropped.
 pub const DEAD_MAX: usize = 1_024;
 /// Asks that may be out at a time; the oldest number is forgotten, its answer then ignored.
 const NONCES_MAX: usize = 256;

@@ -1,12 +1,11 @@
-//! The message with which peers find each other before SWIM knows them.
+//! The hello handshake, by which peers discover each other before SWIM knows them.
 //!
-//! An *ask* carries a fresh number to an address: a seed, a member remembered as dead, or the
-//! multicast group. The *answer* repeats the number and names who lives there, and tells the asker
-//! if its own name is known with a newer boot. Asks are padded to the longest answer, so an answer
-//! never sends more bytes to an unproven address than came from it.
+//! A request carries a fresh nonce to a seed, a down member or the multicast group. The reply
+//! echoes the nonce, identifies the responder, and reports any newer generation of the requester's
+//! name. Requests are padded to the longest reply, which prevents amplification attacks.
 //!
-//! Both name the address that they are sent to, so that a peer learns by which of its addresses
-//! others reach it.
+//! Both messages name their destination address, so a peer learns which of its addresses other
+//! peers can reach.
 //!
 //! ```text
 //! kind u8 · nonce u64 · identity · flags u8 · [ip · port · boot u64 · bump u32] · [ip · port] · zeros
@@ -18,7 +17,7 @@ use super::codec::{DecodeError, IDENTITY_BYTES_MAX, Reader, put_addr, put_identi
 use super::identity::Identity;
 use crate::id::Boot;
 
-/// Every ask has this length; no message is longer.
+/// Maximum length of a hello, in bytes. Every request is padded to this length.
 pub const HELLO_BYTES_MAX: usize = 1 + 8 + IDENTITY_BYTES_MAX + 1 + 18 + 8 + 4 + 18;
 
 const SEEN_PRESENT: u8 = 1;
@@ -29,40 +28,40 @@ const TO_IPV6: u8 = 16;
 const SEEN_KNOWN: u8 = SEEN_PRESENT | SEEN_IPV6 | SEEN_LIVE;
 const TO_KNOWN: u8 = TO_PRESENT | TO_IPV6;
 
-/// Which half of the exchange a [`Hello`] is.
+/// The type of a [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HelloKind {
-    /// Who is there?
+    /// Asks the receiver to identify itself.
     Request,
-    /// I am.
+    /// Identifies the responder.
     Reply,
 }
 
-/// What the answerer knows about the asker's name, when that is newer than the asker itself.
+/// The responder's record of the requester's name, sent if it is newer than the requester.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// The boot on record.
+    /// The recorded generation.
     pub boot: Boot,
-    /// The bump on record.
+    /// The recorded rejoin count.
     pub bump: u32,
-    /// The address on record.
+    /// The recorded address.
     pub addr: SocketAddr,
-    /// Whether the answerer takes that record for a live member.
+    /// Whether the responder considers that member live.
     pub live: bool,
 }
 
-/// One half of the exchange.
+/// A discovery request or reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Which half.
+    /// Whether this is a request or a reply.
     pub kind: HelloKind,
-    /// Chosen by the asker, repeated by the answerer.
+    /// Chosen by the requester and echoed by the responder.
     pub nonce: u64,
-    /// Who sends this.
+    /// The sender.
     pub from: Identity,
-    /// Only in answers.
+    /// A newer record of the requester's name. Present only in replies.
     pub seen: Option<Seen>,
-    /// The address this is sent to; none where it goes to a group.
+    /// The destination address, or `None` for multicast.
     pub to: Option<SocketAddr>,
 }
 
@@ -95,10 +94,10 @@ impl Hello {
         }
     }
 
-    /// Reads one message from exactly `bytes`.
+    /// Decodes a message that occupies all of `bytes`.
     ///
     /// # Errors
-    /// [`DecodeError`] when the bytes are not one; nothing longer than [`HELLO_BYTES_MAX`] is.
+    /// Returns [`DecodeError`] if the input is malformed or longer than [`HELLO_BYTES_MAX`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let kind = match reader.u8()? {

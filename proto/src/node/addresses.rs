@@ -63,7 +63,7 @@ impl Node {
         self.drain_members(now);
     }
 
-    /// Returns the latest hello reply of the last minute, which shows how its sender sees this peer.
+    /// Returns the latest hello reply of the last minute, which shows this peer's observed address.
     #[must_use]
     pub fn answered(&self, now: Now) -> Option<&Answered> {
         self.membership.answered(now.at)

@@ -1,8 +1,8 @@
 //! The send path: assembles the header, prelude and sections of a packet, and encrypts it.
 //!
 //! Packets are sent in this order: control (membership first), local batches, relayed batches, pull
-//! responses, and the batch being built. Every few milliseconds, a small packet also piggybacks this
-//! peer's head and other recently advanced heads.
+//! responses, and the batch being built. Every few milliseconds, a small packet also piggybacks
+//! this peer's head and other recently advanced heads.
 
 use std::time::Duration;
 

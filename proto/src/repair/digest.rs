@@ -1,8 +1,8 @@
-//! Fingerprints: a random peer is asked now and then whether its heads differ from ours.
+//! Anti-entropy: periodic comparison of stream heads with a random peer.
 //!
-//! Heads on packets reach whoever a packet reaches; this finds what they missed, between any two
-//! peers, without cost that grows with pairs. A fingerprint has a hash per bucket of origins, and
-//! only heads of differing buckets are exchanged.
+//! This finds losses that piggybacked heads did not reveal, at a cost that is not quadratic in the
+//! mesh size. A digest has one hash per bucket of origins, and only the heads in differing buckets
+//! are exchanged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::wire::section::Digest;
 /// Questions under way that are remembered to measure the round trip.
 const ASKED_MAX: usize = 16;
 
-/// Whom to ask when, and what was asked.
+/// The schedule of digest requests, and the outstanding requests.
 #[derive(Debug, Default)]
 pub struct Digests {
     next_at: Instant,
@@ -25,7 +25,8 @@ pub struct Digests {
 }
 
 impl Digests {
-    /// Whom to ask now, if it is time. `busy` when records moved since the last time.
+    /// Returns a digest request and its recipient, if one is due. `busy` is `true` if any head has
+    /// advanced since the previous request.
     pub fn due(
         &mut self,
         now: Instant,
@@ -44,7 +45,7 @@ impl Digests {
         Some((peer, self.ask(peer, fingerprint, now)))
     }
 
-    /// A question to `peer`, whenever it is.
+    /// Creates a digest request for `peer`, regardless of the schedule.
     pub fn ask(&mut self, peer: PeerId, buckets: [u64; DIGEST_BUCKETS], now: Instant) -> Digest {
         if self.asked.len() == ASKED_MAX {
             self.asked.pop_first();
@@ -55,18 +56,18 @@ impl Digests {
         Digest { ask: true, nonce, buckets }
     }
 
-    /// Brings the next question forward: something moved.
+    /// Schedules the next request earlier, because a head has advanced.
     pub fn ask_soon(&mut self, now: Instant) {
         self.next_at = self.next_at.min(now + DIGEST_BUSY);
     }
 
-    /// An answer came: the round trip it took, if the question is remembered.
+    /// Processes a response. Returns the round-trip time if the request is still tracked.
     pub fn answered(&mut self, from: PeerId, nonce: u64, now: Instant) -> Option<Duration> {
         let (peer, at) = self.asked.remove(&nonce)?;
         (peer == from).then(|| now.saturating_since(at))
     }
 
-    /// When the next question is due.
+    /// Returns when the next request is due.
     #[must_use]
     pub const fn poll_timeout(&self) -> Instant {
         self.next_at

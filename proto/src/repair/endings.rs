@@ -1,10 +1,9 @@
-//! Endings: when every peer has the last record of a stream whose origin is gone.
+//! Garbage collection of ended streams, once every peer has their last record.
 //!
-//! In: the endings of this peer, and reports of others. Out: reports, and streams to forget. For each
-//! stream one live member collects, chosen by a hash of both, so that an ending costs one message for
-//! each peer and not for each pair. The collector forgets the stream when all live members, and all
-//! that went down in the last [`LOST_MEMBER_AGE`] and may come back, have reported the same number.
-//! Everyone else learns of it by reporting once more, or by showing its head.
+//! A hash of the stream and the member selects one live collector per stream, so an ending costs
+//! one message per peer instead of one per pair. The collector forgets the stream when all live
+//! members, and all members that went down in the last [`LOST_MEMBER_AGE`], have reported the same
+//! final sequence number. Other peers find out when they next report or advertise its head.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,16 +19,16 @@ struct Reports {
     by: BTreeSet<PeerId>,
 }
 
-/// What follows from a look at the endings.
+/// The actions that result from one round of checking ended streams.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct EndingTurn {
-    /// Endings to report, and to whom.
+    /// The endings to report, by collector.
     pub reports: BTreeMap<PeerId, Vec<(Origin, Seq)>>,
-    /// Streams that everyone has.
+    /// The streams that all members have completely, which can be forgotten.
     pub forget: Vec<Origin>,
 }
 
-/// Reports that are collected here, and members that may come back.
+/// The ending reports collected by this peer, and the down members that may return.
 #[derive(Debug, Default)]
 pub struct EndingReports {
     reports: BTreeMap<Origin, Reports>,
@@ -50,7 +49,7 @@ fn collector(origin: Origin, own: PeerId, live: &[PeerId]) -> PeerId {
 }
 
 impl EndingReports {
-    /// A member was declared down: it may come back.
+    /// Records that a member was declared down and may return.
     pub fn lost(&mut self, peer: PeerId, now: Instant) {
         if self.lost.len() >= LOST_MEMBERS_MAX {
             let oldest = self.lost.iter().map(|(&peer, &at)| (at, peer)).min();
@@ -61,12 +60,12 @@ impl EndingReports {
         self.lost.entry(peer).or_insert(now);
     }
 
-    /// A member is back, has left on purpose, or restarted. Returns since when it had been gone.
+    /// Records that a down member has returned, left or restarted. Returns when it went down.
     pub fn found(&mut self, peer: PeerId) -> Option<Instant> {
         self.lost.remove(&peer)
     }
 
-    /// A peer reports where a stream ends.
+    /// Records a peer's report of a stream's final sequence number.
     pub fn reported(&mut self, from: PeerId, origin: Origin, number: Seq) {
         let full = self.reports.len() >= ENDINGS_COLLECTED_MAX;
         if full && !self.reports.contains_key(&origin) {
@@ -81,7 +80,7 @@ impl EndingReports {
         }
     }
 
-    /// Looks at the endings, if it is time. `ended` are this peer's.
+    /// Runs a round of checking, if one is due. `ended` returns the locally ended streams.
     pub fn turn(
         &mut self,
         now: Instant,
@@ -124,7 +123,7 @@ impl EndingReports {
         live.iter().all(has) && self.lost.iter().filter(may_return).all(|(peer, _)| has(peer))
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         assert!(self.reports.len() <= ENDINGS_COLLECTED_MAX && self.lost.len() <= LOST_MEMBERS_MAX);
     }

@@ -1,10 +1,9 @@
-//! Flushes under way: what a lost range touched is dropped part by part.
+//! Staggered flushes, which avoid a cache stampede after unrecoverable loss.
 //!
-//! A cache emptied at once sends all of its misses to the source at once, on every peer that lost
-//! the same range. So a flush goes through the shards in [`FLUSH_PARTS`] parts, in an order and at
-//! pauses drawn anew on each peer, over about [`FLUSH_SPREAD`]. Until its last part the range counts as
-//! missing: what is measured by it stands still, and nothing is promised too early. A flush of few
-//! shards has few parts, or one.
+//! Emptying a cache at once would send all its misses to the source together, from every peer that
+//! lost the same range. A flush therefore invalidates shards in up to [`FLUSH_PARTS`] parts over
+//! about [`FLUSH_SPREAD`], in an order and at intervals that are random on each peer. The range
+//! counts as missing until the last part, so nothing that depends on it advances early.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,13 +19,13 @@ const _: () = assert!(SHARDS.is_multiple_of(FLUSH_PARTS));
 /// One part of a flush.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlushPart {
-    /// The range that is lost.
+    /// The unrecoverable range.
     pub range: StreamRange,
-    /// What to drop now.
+    /// The shards to invalidate in this part.
     pub now: Touched,
-    /// What all parts drop together.
+    /// The shards that all parts invalidate together.
     pub whole: Touched,
-    /// Whether it is the last: the range is then done with.
+    /// Whether this is the last part, which completes the range.
     pub ends: bool,
 }
 

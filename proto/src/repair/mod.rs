@@ -1,13 +1,12 @@
-//! Repair: asks for what is missing, and finds out that something is.
+//! Loss recovery by retransmission requests (pulls), and loss detection by anti-entropy.
 //!
-//! In: streams with holes, answers, witnesses that a range is gone, fingerprints. Out: pulls, each
-//! to one peer, and flushes for ranges nobody can supply any more, part by part. One request
-//! is outstanding per stream; a lost one is repeated for ever, at one pace at first and then with
-//! growing pauses.
+//! Each stream has at most one outstanding pull. A lost pull is retried indefinitely, first at a
+//! fixed interval and then with backoff. Pulls go first to the peer that revealed the gap, then to
+//! the nearest other peer, then to the origin, and then to any member.
 //!
-//! Who is asked: first the peer that revealed the hole, then the nearest other, then the origin,
-//! then anyone. What was evicted is given up when [`GONE_WITNESSES`] peers (all, if fewer live) say so, the origin among
-//! them if it lives. What it touched is known if one of them still has a summary of it.
+//! A range is unrecoverable once [`GONE_WITNESSES`] peers (or all, if fewer are live) report that
+//! they have evicted it, including the origin if it is live. The caches are then flushed in parts.
+//! If one of those peers has a summary of the range, the flush covers only the affected shards.
 
 mod digest;
 mod endings;
@@ -140,21 +139,21 @@ fn timeout_after(tries: u32, round_trip: Duration) -> Duration {
     (first * 2_u32.pow(doublings)).min(PULL_TIMEOUT_MAX)
 }
 
-/// A pull and whom it asks.
+/// A pull and its recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Whom.
+    /// The peer to ask.
     pub to: PeerId,
-    /// What.
+    /// The pull to send.
     pub pull: Pull,
 }
 
-/// Holes under repair, and round trips measured on the way.
+/// The state of gap repair, and the round-trip times measured during it.
 #[derive(Debug, Default)]
 pub struct Repair {
-    /// Comparisons of heads with random peers.
+    /// Anti-entropy comparisons of heads with random peers.
     pub digests: Digests,
-    /// Streams that end, and who has all of them.
+    /// Garbage collection of ended streams.
     pub endings: EndingReports,
     wants: BTreeMap<Origin, Want>,
     flushes: Flushes,
@@ -165,10 +164,10 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Notes that a stream has a hole; it is pulled after the reorder window.
+    /// Schedules a pull for a gap in a stream, after the reordering delay.
     ///
-    /// `percent` is random, below 100: the window is up to half as long again by it, so that peers
-    /// that lost the same packet don't ask at the same moment.
+    /// `percent` is a random number below 100. It extends the delay by up to half, so that peers
+    /// that lost the same packet do not pull at the same time.
     pub fn want(&mut self, origin: Origin, from: Option<PeerId>, now: Instant, percent: usize) {
         let window = from.map_or(REORDER_MIN, |peer| self.reorder_window(peer));
         let wait = window + window / 200 * u32::try_from(percent.min(99)).unwrap_or(0);
@@ -177,8 +176,7 @@ impl Repair {
         }
     }
 
-    /// Notes that a stream has no holes left. The next one has its own time, however long the pause
-    /// between the requests for the last one had become.
+    /// Records that a stream has no gaps left, and resets its backoff.
     pub fn gap_closed(&mut self, origin: Origin, now: Instant) {
         if let Some(want) = self.wants.get_mut(&origin).filter(|want| !want.whole) {
             want.whole = true;
@@ -193,47 +191,47 @@ impl Repair {
         (self.round_trip(peer) * 2).clamp(REORDER_MIN, REORDER_MAX)
     }
 
-    /// The smoothed round trip to a peer; zero before the first measurement.
+    /// Returns the smoothed round-trip time to a peer, or zero before the first sample.
     #[must_use]
     pub fn round_trip(&self, peer: PeerId) -> Duration {
         self.round_trips.get(&peer).copied().unwrap_or_default()
     }
 
-    /// Notes a measured round trip.
+    /// Records a round-trip time sample.
     pub fn measured(&mut self, peer: PeerId, sample: Duration) {
         let smooth = self.round_trips.entry(peer).or_insert(sample);
         *smooth = (*smooth * 7 + sample) / 8;
     }
 
-    /// Forgets what was learnt about a peer that is gone.
+    /// Discards the state kept for a departed peer.
     pub fn forget_peer(&mut self, peer: PeerId) {
         self.round_trips.remove(&peer);
     }
 
-    /// A stream is no longer tracked.
+    /// Discards the state kept for a stream.
     pub fn forget_stream(&mut self, origin: Origin) {
         self.wants.remove(&origin);
     }
 
-    /// How many streams are under repair.
+    /// Returns the number of streams under repair.
     #[must_use]
     pub fn open(&self) -> usize {
         self.wants.len()
     }
 
-    /// How many pulls were sent.
+    /// Returns the number of pulls sent.
     #[must_use]
     pub const fn pulls(&self) -> u64 {
         self.pulls
     }
 
-    /// How long it took until records were there that had to be asked for.
+    /// Returns a histogram of the time taken to recover missing records.
     #[must_use]
     pub const fn times(&self) -> Times {
         self.times
     }
 
-    /// The next pull that is due, if any. `live` are the members that can be asked, ascending.
+    /// Returns the next pull that is due. `live` lists the candidate peers in ascending order.
     pub fn next_request(
         &mut self,
         now: Instant,
@@ -283,7 +281,7 @@ impl Repair {
         }
     }
 
-    /// A peer tells what the first range of its answer touched that it has no more.
+    /// Stores a peer's summary of the first evicted range in its response.
     pub fn told(&mut self, from: PeerId, summary: Summary) {
         let want = self.wants.get_mut(&summary.range.origin);
         let asked = |want: &&mut Want| {
@@ -294,8 +292,8 @@ impl Repair {
         }
     }
 
-    /// An answer ended. If it makes clear that nobody can supply a range, its flush begins:
-    /// [`Repair::next_flush`] has its parts.
+    /// Processes the end of a pull response. If a range is now known to be unrecoverable, starts a
+    /// flush, whose parts come from [`Repair::next_flush`].
     pub fn answered(
         &mut self,
         from: PeerId,
@@ -357,12 +355,12 @@ impl Repair {
         }
     }
 
-    /// The next part of a flush that is due. After the last one the caller gives the range up.
+    /// Returns the next flush part that is due. After the last part, the caller abandons the range.
     pub fn next_flush(&mut self, now: Instant, rng: &mut Rng) -> Option<FlushPart> {
         self.flushes.next(now, rng)
     }
 
-    /// When the next pull is due.
+    /// Returns when the next pull is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let wants = self.wants.iter().filter(|(origin, _)| !self.flushes.is_under_way(**origin));
@@ -370,7 +368,7 @@ impl Repair {
         [pull, self.flushes.poll_timeout()].into_iter().flatten().min()
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         let nonces: BTreeSet<u64> =
             self.wants.values().filter_map(|want| want.asked.map(|(nonce, ..)| nonce)).collect();

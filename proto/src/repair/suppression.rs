@@ -1,8 +1,7 @@
-//! Suppression of repeated answers: many peers that lost one packet ask for it at once.
+//! Suppression of duplicate retransmissions when many peers request the same batch.
 //!
-//! In: each batch that a pull asks for. Out: whether to send it to who asked, or once to the group.
-//! A packet lost on its way to the group is missed by everyone behind the same switch; answering each
-//! of them alone would send it as often as there are peers.
+//! A lost multicast packet is missed by every peer behind the same switch. It is retransmitted once
+//! to the multicast group instead of once per peer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,14 +19,14 @@ const SAME_CAUSE_WITHIN: Duration = Duration::from_millis(2);
 const QUIET_AFTER_GROUP: Duration = Duration::from_millis(4);
 const _: () = assert!(QUIET_AFTER_GROUP.as_millis() < crate::limits::PULL_TIMEOUT_MIN.as_millis());
 
-/// How to answer for one batch.
+/// How to retransmit a requested batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Serve {
-    /// To who asked.
+    /// Send it to the requester only.
     Alone,
-    /// To the whole group.
+    /// Send it to the multicast group.
     Group,
-    /// Not at all: the group was just served.
+    /// Do not send it, because it was just multicast.
     Skip,
 }
 
@@ -38,14 +37,14 @@ struct Asked {
     served: Option<Instant>,
 }
 
-/// Batches that were asked for lately.
+/// Tracks recently requested batches.
 #[derive(Debug, Default)]
 pub struct Suppression {
     asked: BTreeMap<(Origin, Seq), Asked>,
 }
 
 impl Suppression {
-    /// A peer that hears the group asks for the batch that begins at `first`.
+    /// Decides how to serve the batch at `first` to a requester that receives multicast.
     pub fn serve(&mut self, origin: Origin, first: Seq, now: Instant) -> Serve {
         if self.asked.len() >= SUPPRESSION_BATCHES_MAX {
             self.asked.retain(|_, asked| now < asked.since + SAME_CAUSE_WITHIN + QUIET_AFTER_GROUP);
@@ -69,7 +68,7 @@ impl Suppression {
         Serve::Group
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         assert!(self.asked.len() <= SUPPRESSION_BATCHES_MAX, "too many batches in mind");
     }

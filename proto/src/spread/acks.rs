@@ -1,7 +1,7 @@
-//! Confirmations this peer owes: when to tell an origin how far its stream is applied here.
+//! Delayed acknowledgements to the origins of received streams.
 //!
-//! After [`ACK_BYTES`] of a stream, else after a delay, so that flow control turns without a packet
-//! for each packet. Many receivers confirm more rarely.
+//! An acknowledgement is sent after [`ACK_BYTES`] of a stream or after a delay, so flow control
+//! does not need one per packet. Receivers in a large mesh acknowledge less often.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ struct Owed {
     due: Instant,
 }
 
-/// What is owed to whom.
+/// The pending acknowledgements for each origin.
 #[derive(Debug, Default)]
 pub struct Acks {
     owed: BTreeMap<Origin, Owed>,
@@ -39,7 +39,7 @@ pub struct Acks {
 }
 
 impl Acks {
-    /// A batch of `bytes` arrived from a live origin.
+    /// Records that a batch of `bytes` arrived from a live origin.
     pub fn received(&mut self, origin: Origin, bytes: usize, members: usize, now: Instant) {
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         let delay = ACK_DELAY.max(DELAY_PER_MEMBER * members);
@@ -52,8 +52,8 @@ impl Acks {
         self.put(origin, owed);
     }
 
-    /// Somebody waits for a confirmation of what arrived. Of each thousand members one can still hear from
-    /// all others fifty times a second.
+    /// Schedules an early acknowledgement because a publisher is waiting. The delay grows with the
+    /// mesh size, and still allows 50 rounds per second with 1,000 members.
     pub fn urgent(&mut self, origin: Origin, members: usize, now: Instant) {
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         let due = now.max(self.urgent_at + URGENT_SPACING * members);
@@ -64,19 +64,19 @@ impl Acks {
         self.put(origin, Owed { due: owed.due.min(due), ..owed });
     }
 
-    /// The origin asked for a confirmation.
+    /// Records that the origin requested an acknowledgement.
     pub fn wanted(&mut self, origin: Origin, now: Instant) {
         self.put(origin, Owed { bytes: 0, due: now });
     }
 
-    /// Somebody at this address asks about a stream that was, or will be, a member's. It is told at once.
+    /// Schedules an immediate acknowledgement to `by`, for a stream of a former or future member.
     pub fn asked(&mut self, by: SocketAddr, origin: Origin) {
         if self.asked.len() < ASKED_MAX && !self.asked.contains(&(by, origin)) {
             self.asked.push((by, origin));
         }
     }
 
-    /// Takes who [asked](Self::asked).
+    /// Removes and returns the requests recorded by [`asked`](Self::asked).
     pub fn take_asked(&mut self) -> Vec<(SocketAddr, Origin)> {
         std::mem::take(&mut self.asked)
     }
@@ -97,7 +97,7 @@ impl Acks {
         Some(owed)
     }
 
-    /// Takes the origins that are due, ascending.
+    /// Removes and returns the origins whose acknowledgements are due, in ascending order.
     pub fn due(&mut self, now: Instant) -> Vec<Origin> {
         let mut due = Vec::new();
         while let Some(&(at, origin)) = self.by_due.first()
@@ -110,7 +110,7 @@ impl Acks {
         due
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
         let owed: BTreeSet<_> =
             self.owed.iter().map(|(&origin, owed)| (owed.due, origin)).collect();
@@ -118,7 +118,7 @@ impl Acks {
         assert!(self.asked.len() <= ASKED_MAX, "too many questions");
     }
 
-    /// When the next confirmation is due.
+    /// Returns when the next acknowledgement is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let asked = (!self.asked.is_empty()).then_some(Instant::ZERO);

@@ -1,4 +1,4 @@
-//! How many hold each value, so that the least of all is at hand without a look at every holder.
+//! An ordered multiset, used to find the minimum over all receivers without scanning them.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,11 @@
-//! Spread: gathers records into batches and decides who carries each batch to whom.
+//! Dissemination: batches local records and chooses how each batch reaches the members.
 //!
-//! In: records of this peer, batches to relay, what receivers confirm and hear. Out: jobs, each a
-//! batch with its destinations, and confirmations that are due. There is no fixed delay: a batch
-//! leaves when the driver asks for packets, and records gather while it is busy sending.
+//! Batching has no fixed delay. A batch is sent when the driver polls for packets, and records
+//! accumulate while the driver is busy.
 //!
-//! Carriers, chosen anew for each batch: multicast for receivers that confirmed hearing it, direct
-//! packets up to [`DIRECT_RECEIVERS_MAX`] others, the interval tree beyond. Receivers behind
-//! a narrow path get their batches in pieces, and the others don't. What is lost on the way is not this
-//! module's concern: heads and pulls find it.
+//! Each batch uses multicast for receivers that have confirmed multicast reception, unicast for up
+//! to [`DIRECT_RECEIVERS_MAX`] others, and a relay tree beyond that. Batches are fragmented only
+//! for receivers with a small path MTU. Delivery is best-effort: `repair` recovers lost batches.
 
 mod acks;
 mod counts;
@@ -37,24 +35,23 @@ use self::mtu::{PathMtu, Paths};
 pub use self::send_window::SendWindow;
 use self::tree::{Orders, WHOLE};
 
-/// Bytes of a packet that are not the archive, at most; 16 is the largest seal's tag, and 8 the
-/// section's padding.
+/// Maximum bytes of a packet outside the archive, including a 16-byte tag and 8 bytes of padding.
 pub const PACKET_OVERHEAD_MAX: usize =
     HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + BATCH_HEADER_BYTES_MAX + 16 + 8;
 
-/// Where a packet goes.
+/// The destination of a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
     /// The multicast group.
     Multicast,
-    /// The same bytes to each of these.
+    /// Several addresses, which all receive the same bytes.
     Many(Arc<[SocketAddr]>),
     /// One address.
     One(SocketAddr),
 }
 
 impl Destination {
-    /// How many addresses that is; a group counts as one.
+    /// Returns the number of addresses. The multicast group counts as one.
     #[must_use]
     pub fn receivers(&self) -> u64 {
         match self {
@@ -67,26 +64,26 @@ impl Destination {
 /// A batch to send.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// Whose stream.
+    /// The stream's origin.
     pub origin: Origin,
     /// The batch.
     pub batch: Batch,
-    /// Where to.
+    /// The destination.
     pub to: Destination,
-    /// What the receiver shall relay.
+    /// The members that the receiver must relay the batch to, if any.
     pub interval: Option<Interval>,
-    /// Bytes of a packet that gets there.
+    /// The largest packet that reaches the destination, in bytes.
     pub packet_bytes: usize,
 }
 
 impl Job {
-    /// Bytes of an archive that one packet takes.
+    /// Returns the largest archive that fits in one packet, in bytes.
     #[must_use]
     pub const fn archive_bytes_max(&self) -> usize {
         self.packet_bytes - PACKET_OVERHEAD_MAX
     }
 
-    /// Whether the batch takes more than one packet.
+    /// Returns `true` if the batch needs more than one packet.
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.batch.wire.len() > self.archive_bytes_max()
@@ -118,13 +115,13 @@ fn direct<'a>(receivers: impl Iterator<Item = &'a Receiver> + Clone) -> Direct {
     })
 }
 
-/// Gathers, carries and relays.
+/// The state machine that batches, sends and relays records.
 #[derive(Debug)]
 pub struct Spread {
     builder: BatchBuilder,
-    /// What receivers have confirmed of the own stream.
+    /// Flow control for this peer's stream.
     pub window: SendWindow,
-    /// What this peer owes other streams' origins.
+    /// Pending acknowledgements to other origins.
     pub acks: Acks,
     receivers: BTreeMap<PeerId, Receiver>,
     paths: Paths,
@@ -144,7 +141,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// A spreader whose packets never exceed `packet_bytes_max`.
+    /// Creates a state machine whose packets never exceed `packet_bytes_max`.
     #[must_use]
     pub fn new(log_bytes: usize, packet_bytes_max: usize) -> Self {
         Self {
@@ -167,7 +164,7 @@ impl Spread {
         }
     }
 
-    /// A live member to serve, or its new address.
+    /// Adds a live member as a receiver, or updates its address.
     pub fn add(&mut self, peer: PeerId, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         // A random turn, so that a mesh that forms at once does not probe one peer at once.
         let turn = u32::try_from(rng.below(self.receivers.len() + 1)).unwrap_or(u32::MAX);
@@ -187,7 +184,7 @@ impl Spread {
         self.members_changed();
     }
 
-    /// A member that is no longer served.
+    /// Removes a receiver.
     pub fn remove(&mut self, peer: PeerId) {
         if let Some(old) = self.receivers.remove(&peer) {
             self.paths.remove(peer, &old.mtu);
@@ -209,45 +206,45 @@ impl Spread {
         self.orders.clear();
     }
 
-    /// The address of a live member.
+    /// Returns the address of a live member.
     #[must_use]
     pub fn addr_of(&self, peer: PeerId) -> Option<SocketAddr> {
         self.receivers.get(&peer).map(|receiver| receiver.addr)
     }
 
-    /// The live members, ascending by id.
+    /// Returns the live members, ordered by peer ID.
     #[must_use]
     pub fn members(&self) -> &[PeerId] {
         &self.members
     }
 
-    /// A receiver says that our multicast packets reach it; believed until `until`.
+    /// Records that this peer's multicast packets reach `peer`. The report expires at `until`.
     pub fn hears_multicast(&mut self, peer: PeerId, until: Instant) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
             receiver.hears_multicast_until = until;
         }
     }
 
-    /// How many receivers are reached by multicast at `now`.
+    /// Returns the number of receivers that are reachable by multicast at `now`.
     #[must_use]
     pub fn multicast_receivers(&self, now: Instant) -> usize {
         self.receivers.values().filter(|r| r.is_in_group(now)).count()
     }
 
-    /// Bytes of a packet that every path carries, but for the narrow ones.
+    /// Returns the packet size in bytes that all paths carry, excluding small-MTU paths.
     #[must_use]
     pub fn packet_bytes(&self) -> usize {
         let known = self.paths.ordinary().filter(|_| self.probes_paths());
         known.unwrap_or(PACKET_BYTES_SAFE)
     }
 
-    /// Bytes of a packet that every path carries.
+    /// Returns the packet size in bytes that all paths carry.
     #[must_use]
     pub fn packet_bytes_least(&self) -> usize {
         self.packet_bytes().min(self.paths.least().unwrap_or(PACKET_BYTES_SAFE))
     }
 
-    /// Bytes of a packet that the path to a peer carries.
+    /// Returns the packet size in bytes that the path to a peer carries.
     #[must_use]
     pub fn packet_bytes_to(&self, peer: PeerId) -> usize {
         self.receivers.get(&peer).map_or(PACKET_BYTES_SAFE, |receiver| receiver.mtu.bytes())
@@ -257,8 +254,9 @@ impl Spread {
         self.packet_bytes() - PACKET_OVERHEAD_MAX
     }
 
-    /// Adds records to the batch that is being gathered, all or none; more than one are a group. Returns
-    /// false when the batch has no room for them: close it with [`Spread::close_batch`] and push again.
+    /// Adds all of the records to the current batch, or none. Several records form an atomic group.
+    ///
+    /// Returns `false` if they do not fit. Call [`Spread::close_batch`] and try again.
     pub fn push(&mut self, records: &[Record<'_>]) -> bool {
         // Batches with texts gather more than a packet, by the ratio the last one was compressed to.
         let named = records.first().is_some_and(|record| record.text.is_some());
@@ -266,13 +264,13 @@ impl Spread {
         self.builder.push_group(records, self.archive_bytes() * scale)
     }
 
-    /// Whether records are gathered that have not left.
+    /// Returns `true` if the current batch contains records.
     #[must_use]
     pub const fn is_gathering(&self) -> bool {
         !self.builder.is_empty()
     }
 
-    /// Closes what was gathered into a batch that begins at `first`.
+    /// Closes the current batch, numbering its records from `first`.
     pub fn close_batch(&mut self, first: Seq, base: crate::clock::hlc::Hlc) -> Option<Batch> {
         if self.builder.is_empty() {
             return None;
@@ -284,7 +282,7 @@ impl Spread {
         Some(batch)
     }
 
-    /// Hands an own batch to its carriers.
+    /// Queues a local batch for all receivers.
     pub fn carry(&mut self, origin: Origin, batch: &Batch, now: Instant, rng: &mut Rng) {
         self.window.issue(batch.last(), batch.wire.len(), now);
         self.beacon = Some((now, 0));
@@ -323,7 +321,7 @@ impl Spread {
         }
     }
 
-    /// Passes on a batch that arrived for the first time, to the members in its interval.
+    /// Queues a newly received batch for relay to the members in its interval.
     pub fn relay(
         &mut self,
         origin: Origin,
@@ -349,25 +347,25 @@ impl Spread {
         }
     }
 
-    /// The next batch to send: own ones first.
+    /// Returns the next batch to send. Local batches precede relayed ones.
     pub fn next_job(&mut self) -> Option<Job> {
         self.jobs.pop_front().or_else(|| self.relays.pop_front())
     }
 
-    /// Whether any batch waits to be sent.
+    /// Returns `true` if any batch is waiting to be sent.
     #[must_use]
     pub fn has_jobs(&self) -> bool {
         !self.jobs.is_empty() || !self.relays.is_empty()
     }
 
-    /// Relays dropped because too many waited.
+    /// Returns the number of relays dropped because the queue was full.
     #[must_use]
     pub const fn relays_dropped(&self) -> u64 {
         self.relays_dropped
     }
 
-    /// Receivers to whom the head should be repeated now, at most [`DIRECT_RECEIVERS_MAX`]; empty
-    /// when none is due.
+    /// Returns up to [`DIRECT_RECEIVERS_MAX`] receivers that are due a beacon (a repeat of this
+    /// peer's head).
     pub fn due_beacon(&mut self, now: Instant, rng: &mut Rng) -> Vec<SocketAddr> {
         let Some((sent_at, count)) = self.beacon else { return Vec::new() };
         if now < sent_at + BEACON_DELAYS[count] {
@@ -382,12 +380,13 @@ impl Spread {
         behind
     }
 
-    /// Starts the beacons again, as after joining or when a leaving peer wants its head confirmed.
+    /// Restarts the beacon schedule, for example after joining or before leaving.
     pub const fn restart_beacon(&mut self, now: Instant) {
         self.beacon = Some((now, 0));
     }
 
-    /// Repeats the head now to all who have not confirmed it, and again later.
+    /// Schedules an immediate beacon, and later repeats, to receivers that have not acknowledged
+    /// the head.
     pub fn beacon_now(&mut self, now: Instant) {
         let first = now.max(self.beaconed_at + BEACON_DELAYS[0]);
         // One that is as near will do.
@@ -397,14 +396,14 @@ impl Spread {
         }
     }
 
-    /// Starts the beacons again if they have run out.
+    /// Restarts the beacon schedule if it has finished.
     pub const fn keep_beacon(&mut self, now: Instant) {
         if self.beacon.is_none() {
             self.beacon = Some((now, 0));
         }
     }
 
-    /// Whether a receiver has confirmed lately that it hears this peer's multicast.
+    /// Returns `true` if the receiver has recently confirmed multicast reception.
     #[must_use]
     pub fn is_in_group(&self, peer: PeerId, now: Instant) -> bool {
         self.receivers.get(&peer).is_some_and(|receiver| receiver.is_in_group(now))
@@ -423,7 +422,7 @@ impl Spread {
         Some(result)
     }
 
-    /// The next probe of a path that is due.
+    /// Returns the next path MTU probe that is due.
     pub fn due_probe(&mut self, now: Instant) -> Option<MtuProbe> {
         let again = self.probes_paths();
         while let Some(peer) = self.paths.due(now) {
@@ -436,19 +435,19 @@ impl Spread {
         None
     }
 
-    /// A probe of `bytes` arrived at `peer`.
+    /// Records that a probe of `bytes` reached `peer`.
     pub fn probed(&mut self, peer: PeerId, bytes: usize, now: Instant) {
         self.with_path(peer, |path| path.carried(bytes, now));
     }
 
-    /// A peer tells whether its batches get here.
+    /// Records a peer's report of whether its batches can reach this peer.
     pub fn told_of_path(&mut self, peer: PeerId, is_unheard: bool) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
             receiver.is_unheard = is_unheard;
         }
     }
 
-    /// Paths that carry less than ordinary packets.
+    /// Returns the paths that cannot carry normal-size packets.
     pub fn path_faults(&self) -> impl Iterator<Item = (PeerId, PathFault)> {
         self.receivers.iter().flat_map(|(&peer, receiver)| {
             let to = receiver.mtu.fault();
@@ -457,12 +456,12 @@ impl Spread {
         })
     }
 
-    /// What a peer asks for may have been sent to it in vain, as too large for the path.
+    /// Marks a path for probing, because the records that `peer` pulls may have exceeded its MTU.
     pub fn doubt_path(&mut self, peer: PeerId, now: Instant) {
         self.with_path(peer, |path| path.doubt(now));
     }
 
-    /// The system refused to send a packet of `bytes` to `to`, for its size.
+    /// Records that the operating system rejected a packet of `bytes` to `to` as too large.
     pub fn refused(&mut self, to: SocketAddr, bytes: usize, now: Instant) {
         let there = self.receivers.iter().filter(|(_, receiver)| receiver.addr == to);
         for peer in there.map(|(&peer, _)| peer).collect::<Vec<_>>() {
@@ -470,14 +469,14 @@ impl Spread {
         }
     }
 
-    /// When this module next has something to do by itself, but for [`Acks`].
+    /// Returns the next deadline, excluding that of [`Acks`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let beacon = self.beacon.map(|(sent_at, count)| sent_at + BEACON_DELAYS[count]);
         [beacon, self.paths.next_probe(), self.window.next_check()].into_iter().flatten().min()
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         self.window.check_invariants();
         self.acks.check_invariants();

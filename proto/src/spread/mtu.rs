@@ -1,18 +1,17 @@
-//! What the path to a receiver carries: probes of several sizes, when it is new, when it is in doubt
-//! and now and then.
+//! Path MTU discovery by probing: for new paths, after suspected loss, and periodically.
 //!
-//! Packets are never fragmented by IP, so one that is too large vanishes, and mostly nobody says so.
-//! A path is taken to carry [`PACKET_BYTES_SAFE`] until a round of probes is over. A round ends when a
-//! probe of the full size has come back, else after [`MTU_PROBE_TRIES`] tries; then the largest size
-//! that came back holds. Small probes go along, so that a receiver that is silent, or behind a line
-//! that loses much, is not taken for one behind a narrow path.
+//! IP fragmentation is disabled, so an oversized packet is dropped, usually silently. A path is
+//! assumed to carry [`PACKET_BYTES_SAFE`] until a round of probes ends. A round ends when a
+//! full-size probe is acknowledged, or after [`MTU_PROBE_TRIES`] attempts with the largest
+//! acknowledged size. Small probes are included, to distinguish a small MTU from a silent receiver
+//! or a lossy link.
 //!
-//! A receiver that asks for more than a small packet takes puts its path in doubt: it may have been
-//! sent that before. Then a round begins at once.
+//! A pull for more data than fits in a small packet starts a round at once, because the original
+//! packet may have been too large.
 //!
-//! Among more than [`MTU_PROBED_MEMBERS_MAX`](crate::limits::MTU_PROBED_MEMBERS_MAX) members the safe
-//! size is used for all, but the first round is held all the same: by it any two prove themselves to
-//! each other, which costs the first packet between them.
+//! With more than [`MTU_PROBED_MEMBERS_MAX`](crate::limits::MTU_PROBED_MEMBERS_MAX) members, all
+//! paths use the safe size. The first round still runs, because it triggers the cookie exchange
+//! that costs two peers their first packet.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -33,24 +32,24 @@ const _: () = assert!(TRIES_ALONE < MTU_PROBE_TRIES);
 /// A probe to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MtuProbe {
-    /// To whom.
+    /// The recipient.
     pub peer: PeerId,
-    /// Its address.
+    /// The recipient's address.
     pub to: SocketAddr,
-    /// The sizes of the packets to send, as UDP payload.
+    /// The UDP payload sizes to probe, in bytes.
     pub sizes: Vec<usize>,
-    /// Whether the receiver is told that no batch can reach it.
+    /// Whether to report to the recipient that no batch can reach it.
     pub is_blocked: bool,
 }
 
-/// What is wrong with a path.
+/// An MTU problem on the path to or from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathFault {
-    /// Packets of [`PACKET_BYTES_SAFE`] don't reach the peer: batches go to it in pieces.
+    /// Packets of [`PACKET_BYTES_SAFE`] do not reach the peer, so its batches are fragmented.
     Narrow,
-    /// Not even packets of [`PACKET_BYTES_LEAST`] reach the peer: no batch does.
+    /// Packets of [`PACKET_BYTES_LEAST`] do not reach the peer, so it receives no batches.
     Blocked,
-    /// The peer's don't get here.
+    /// The peer reports that its batches cannot reach this peer.
     BlockedFrom,
 }
 

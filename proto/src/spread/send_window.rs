@@ -1,9 +1,8 @@
-//! The window: how many bytes of the own stream may be outstanding to the slowest live receiver.
+//! Flow control: limits the bytes that the slowest live receiver has not acknowledged.
 //!
-//! In: batches as they are issued, confirmations, losses. Out: whether there is room for more, and
-//! who has confirmed the head. A receiver that makes no progress for [`LAGGING_AFTER`] no longer
-//! counts: it pulls what it lacks, so that one slow peer can't stop the rest. While none counts,
-//! there is always room.
+//! A receiver that makes no progress for [`LAGGING_AFTER`] is *lagging*. It stops holding back the
+//! window and must pull what it misses, so one slow peer cannot stall the mesh. If no receiver
+//! holds the window, publishing is never blocked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -74,7 +73,7 @@ impl Totals {
 /// Receivers that confirmed something and went before anybody asked: so many are kept in mind.
 const RISEN_AND_GONE_MAX: usize = 64;
 
-/// Outstanding bytes of the own stream, and the most there may be.
+/// The send window of this peer's stream.
 #[derive(Debug)]
 pub struct SendWindow {
     receivers: BTreeMap<PeerId, ReceiverProgress>,
@@ -93,13 +92,13 @@ pub struct SendWindow {
     /// Receivers that have confirmed more since that was last asked for: what they had before, and have now.
     /// Those that went since are among them.
     risen: BTreeMap<PeerId, (Seq, Seq)>,
-    /// A bug on purpose: what is not waited for counts as confirmed.
+    /// Injected bug: records that the window does not wait for count as acknowledged.
     #[cfg(feature = "planted")]
     pub marks_confirmed: bool,
 }
 
 impl SendWindow {
-    /// A window that never exceeds half of a log of `log_bytes`.
+    /// Creates a window that never exceeds half of `log_bytes`.
     #[must_use]
     pub fn new(log_bytes: usize) -> Self {
         let limit_bytes = (log_bytes / 2).min(WINDOW_BYTES_MAX) as u64;
@@ -121,7 +120,7 @@ impl SendWindow {
         }
     }
 
-    /// A receiver that is served from now on; what was issued before is not waited for.
+    /// Adds a receiver. The window does not wait for it to acknowledge earlier records.
     pub fn add(&mut self, peer: PeerId, now: Instant) {
         self.receivers.entry(peer).or_insert_with(|| {
             let receiver = ReceiverProgress {
@@ -138,7 +137,7 @@ impl SendWindow {
         self.settle();
     }
 
-    /// A receiver that is gone.
+    /// Removes a receiver.
     pub fn remove(&mut self, peer: PeerId) {
         if let Some(receiver) = self.receivers.remove(&peer) {
             self.totals.remove(peer, &receiver);
@@ -150,7 +149,7 @@ impl SendWindow {
         self.settle();
     }
 
-    /// Forgets what was issued: the own stream began anew.
+    /// Resets the window when this peer starts a new stream.
     pub fn restart(&mut self, now: Instant) {
         let peers: Vec<PeerId> = self.receivers.keys().copied().collect();
         self.receivers.clear();
@@ -163,7 +162,7 @@ impl SendWindow {
         }
     }
 
-    /// A batch of `bytes` that ends at `last` leaves.
+    /// Records a sent batch of `bytes` that ends at `last`.
     pub fn issue(&mut self, last: Seq, bytes: usize, now: Instant) {
         let idle = self.outstanding() == 0;
         for (&peer, receiver) in &mut self.receivers {
@@ -185,8 +184,8 @@ impl SendWindow {
         }
     }
 
-    /// A receiver has taken everything up to the ack's mark. Unless it is `adopted`, that is a
-    /// confirmation too.
+    /// Processes an acknowledgement. An `adopted` one advances the window, but does not count as
+    /// confirmation that the records were applied.
     pub fn ack(&mut self, peer: PeerId, ack: &Ack, now: Instant) {
         let applied = ack.applied.min(self.head);
         let up_to = self.marks.partition_point(|&(last, _)| last <= applied);
@@ -227,7 +226,7 @@ impl SendWindow {
         self.window_bytes = (self.window_bytes + gained).min(self.limit_bytes);
     }
 
-    /// A receiver reported a hole in what was sent: halves the window, once per window.
+    /// Halves the window after a receiver reports loss, at most once per window.
     pub fn shrink(&mut self, hole: Seq) {
         if hole > self.shrunk_at {
             self.window_bytes = (self.window_bytes / 2).max(WINDOW_BYTES_MIN as u64);
@@ -236,7 +235,7 @@ impl SendWindow {
         }
     }
 
-    /// Leaves behind receivers without progress. Returns whether any was.
+    /// Marks stalled receivers as lagging. Returns `true` if there were any.
     pub fn leave_behind(&mut self, now: Instant) -> bool {
         let mut any = false;
         while let Some(&(since, peer)) = self.totals.waiting.first()
@@ -253,7 +252,7 @@ impl SendWindow {
         any
     }
 
-    /// When a receiver would be left behind, unless it makes progress.
+    /// Returns when the next receiver becomes lagging, unless it makes progress.
     #[must_use]
     pub fn next_check(&self) -> Option<Instant> {
         let &(oldest, _) = self.totals.waiting.first()?;
@@ -268,25 +267,25 @@ impl SendWindow {
         }
     }
 
-    /// Bytes issued and not confirmed by the slowest receiver that counts.
+    /// Returns the bytes not acknowledged by the slowest receiver that is not lagging.
     #[must_use]
     pub const fn outstanding(&self) -> u64 {
         self.issued_bytes - self.slowest_bytes
     }
 
-    /// The most that may be outstanding now.
+    /// Returns the current window size, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.totals.buffer_bytes.least().unwrap_or(u64::MAX).min(self.window_bytes)
     }
 
-    /// Bytes that may still be issued.
+    /// Returns the number of bytes that may still be sent.
     #[must_use]
     pub fn room(&self) -> u64 {
         self.size().saturating_sub(self.outstanding())
     }
 
-    /// Whether records of this priority may still be issued.
+    /// Returns `true` if records of this priority may be sent.
     #[must_use]
     pub fn has_room_for(&self, priority: Priority) -> bool {
         let size = self.size();
@@ -294,7 +293,7 @@ impl SendWindow {
         self.outstanding() < size.saturating_add(more)
     }
 
-    /// How far each receiver has confirmed.
+    /// Returns the position that each receiver has acknowledged.
     pub fn confirmations(&self) -> impl Iterator<Item = (PeerId, Seq)> + '_ {
         self.receivers.iter().map(|(&peer, receiver)| {
             #[cfg(feature = "planted")]
@@ -305,37 +304,37 @@ impl SendWindow {
         })
     }
 
-    /// The receivers that have confirmed more since this was last called: each with what it had confirmed
-    /// then, and what it has now.
+    /// Returns the receivers whose acknowledgements advanced since the last call, each with its
+    /// previous and current position.
     pub fn take_risen(&mut self) -> Vec<(PeerId, Seq, Seq)> {
         let risen = std::mem::take(&mut self.risen).into_iter();
         risen.map(|(peer, (before, upto))| (peer, before, upto)).collect()
     }
 
-    /// Receivers that have not confirmed the head.
+    /// Returns the receivers that have not acknowledged the head.
     pub fn behind(&self) -> impl Iterator<Item = PeerId> + '_ {
         self.receivers.iter().filter(|(_, r)| r.confirmed < self.head).map(|(&peer, _)| peer)
     }
 
-    /// Whether anybody has confirmed the head, or nothing was issued.
+    /// Returns `true` if any receiver has acknowledged the head, or nothing was issued.
     #[must_use]
     pub const fn head_confirmed(&self) -> bool {
         self.confirmed.0 >= self.head.0
     }
 
-    /// The head, if nobody has confirmed it.
+    /// Returns the head if no receiver has acknowledged it.
     #[must_use]
     pub fn unconfirmed(&self) -> Option<Seq> {
         (!self.head_confirmed()).then_some(self.head)
     }
 
-    /// How many receivers are left to pull.
+    /// Returns the number of lagging receivers.
     #[must_use]
     pub fn lagging(&self) -> usize {
         self.receivers.values().filter(|r| r.lagging).count()
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         assert!(self.slowest_bytes <= self.issued_bytes, "confirmed more than was issued");
         assert!(self.window_bytes <= self.limit_bytes, "window beyond its limit");

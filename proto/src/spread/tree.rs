@@ -1,9 +1,9 @@
-//! The interval tree: who relays a batch to whom when receivers are many.
+//! The relay tree for large meshes, built by recursively splitting a hash interval.
 //!
-//! Members are ordered by a hash of (origin, member), a different order for each origin, so that
-//! the load of relaying spreads. A packet names the interval its receiver answers for; the receiver
-//! splits it by its own view. Views need not agree: an interval is covered by whoever got it, a
-//! wrong view costs a duplicate or a repair, and intervals only shrink, so nothing circles.
+//! Members are ordered by a hash of (origin, member), so each origin has a different tree and the
+//! relay load is balanced. A packet names the interval that its receiver must cover, and the
+//! receiver splits it using its own member list. Inconsistent lists cost only a duplicate or a
+//! repair. Intervals always shrink, so relaying cannot loop.
 
 use crate::id::{Origin, PeerId};
 use crate::limits::{TREE_LEVELS_MAX, TREE_WAYS};

@@ -1,10 +1,12 @@
-//! How far a stream's life has come, its end, and what stays when it is forgotten.
+//! The lifecycle of a stream: open, ended and forgotten.
 //!
-//! A stream whose origin is gone has *ended* once everything known of it is applied and nothing new
-//! was heard for a while. An ending is provisional: a higher number, or the origin itself, reopens the
-//! stream. When every peer that could still need it has reported the same ending, the stream is
-//! *forgotten*: its marks go, and a number stays for a day, by which late heads of it are told from news.
-//! Its records leave the log when it is their turn: who has just joined may still be fetching them.
+//! A stream whose origin is gone has *ended* once all its known records are applied and it has been
+//! quiet for a while. An ending is provisional: a higher sequence number, or the origin's return,
+//! reopens the stream.
+//!
+//! When every peer that could need the stream has reported the same ending, it is *forgotten*. Only
+//! its final sequence number is kept, for a day, to recognise late heads. Its records stay in the
+//! log until normal eviction, because a peer that has just joined may still be pulling them.
 
 use super::{Stream, Streams, bucket_of, print_of};
 use crate::id::{Origin, PeerId, Seq};
@@ -12,22 +14,22 @@ use crate::limits::{ENDED_AFTER, FORGOTTEN_AGE, FORGOTTEN_MAX};
 use crate::time::Instant;
 use crate::wire::section::StreamRange;
 
-/// What is known of the process whose stream this is.
+/// The known state of the process that issues a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OriginState {
-    /// It is live, or may well be.
+    /// The origin is live, or presumed live.
     #[default]
     Open,
-    /// It was declared down, or is known from others only. It may be alive across a split.
+    /// The origin was declared down or is known only indirectly. It may only be partitioned.
     Down,
-    /// It left on purpose.
+    /// The origin left gracefully.
     Closed,
-    /// A newer life of the same peer is known.
+    /// A newer generation of the same peer is known.
     Superseded,
 }
 
 impl OriginState {
-    /// Whether nothing more is to come, but for what a split still hides.
+    /// Returns `true` if no more records are expected, except any that a partition still hides.
     #[must_use]
     pub const fn is_over(self) -> bool {
         matches!(self, Self::Closed | Self::Superseded)
@@ -46,9 +48,10 @@ impl Stream {
 }
 
 impl Streams {
-    /// Looks again at what became of each stream's origin. `state_of` judges by the members; a newer
-    /// stream of the same peer counts whatever they say, and a farewell is not taken back by the
-    /// members' forgetting it.
+    /// Updates the state of each stream's origin from the membership, as given by `state_of`.
+    ///
+    /// A newer stream of the same peer takes precedence over `state_of`, and a graceful leave is
+    /// remembered after the membership has forgotten it.
     pub fn review(&mut self, now: Instant, state_of: impl Fn(Origin) -> OriginState) {
         let own = self.own;
         let mut newer: Option<PeerId> = None;
@@ -77,14 +80,13 @@ impl Streams {
         });
     }
 
-    /// What became of a stream's origin, as of the last review; `None` for a stream that is not
-    /// tracked.
+    /// Returns the state of a stream's origin at the last review, or `None` if it is not tracked.
     #[must_use]
     pub fn origin_state(&self, origin: Origin) -> Option<OriginState> {
         self.streams.get(&origin).map(|stream| stream.state)
     }
 
-    /// The ended streams and their last numbers.
+    /// Returns the ended streams and their final sequence numbers.
     pub fn ended(&self, now: Instant) -> impl Iterator<Item = (Origin, Seq)> {
         self.streams
             .iter()
@@ -92,24 +94,25 @@ impl Streams {
             .map(|(&origin, stream)| (origin, Seq(stream.head)))
     }
 
-    /// The ending of one stream, if it has one.
+    /// Returns a stream's final sequence number, if it has ended.
     #[must_use]
     pub fn ending_of(&self, origin: Origin, now: Instant) -> Option<Seq> {
         self.streams.get(&origin).filter(|s| s.has_ended(now)).map(|s| Seq(s.head))
     }
 
-    /// The last number of a stream that was forgotten.
+    /// Returns the final sequence number of a forgotten stream.
     #[must_use]
     pub fn forgotten(&self, origin: Origin) -> Option<Seq> {
         self.forgotten.get(&origin).map(|&(number, _)| Seq(number))
     }
 
-    /// The last numbers of all streams that were forgotten, and when that was.
+    /// Returns all forgotten streams, with their final sequence numbers and the times at which they
+    /// were forgotten.
     pub fn all_forgotten(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
         self.forgotten.iter().map(|(&origin, &(number, at))| (origin, Seq(number), at))
     }
 
-    /// Forgets a stream: its marks, and not yet what the log has of it.
+    /// Forgets a stream's positions. Its batches stay in the log until they are evicted.
     pub fn forget(&mut self, origin: Origin, now: Instant) {
         let Some(stream) = self.streams.remove(&origin) else { return };
         self.buckets[bucket_of(origin)] ^= print_of(origin, stream.head);
@@ -124,7 +127,7 @@ impl Streams {
         self.advanced.add(origin);
     }
 
-    /// Tracks a forgotten stream again, from where it ended: its origin is back.
+    /// Resumes tracking a forgotten stream from its ending, because its origin has returned.
     pub fn reopen(&mut self, origin: Origin, now: Instant) {
         if self.forgotten.contains_key(&origin) {
             // Refused only when there is no room, as for any other stream.
@@ -145,7 +148,8 @@ impl Streams {
         self.forget(origin, now);
     }
 
-    /// Ranges that went with a stream that had to make room; everything is to be flushed for them.
+    /// Removes and returns the missing ranges of streams evicted at the stream limit. The caller
+    /// must flush everything for them.
     pub fn take_lost(&mut self) -> Vec<StreamRange> {
         std::mem::take(&mut self.lost)
     }

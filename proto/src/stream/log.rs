@@ -1,9 +1,9 @@
-//! The log: batches of all streams under one budget of bytes and one age, evicted oldest first.
+//! The retransmission log: batches of all streams, with one size and age limit and FIFO eviction.
 //!
-//! Own and foreign batches are kept alike, so that the survivors of a dead origin can answer for
-//! it. A full log first keeps long keys by their hashes, the oldest first, so that they don't shorten the
-//! time for which all others can be repaired. What has been evicted is named by the floor: numbers
-//! below it can't be supplied, but for a while their summary can.
+//! Local and remote batches are stored alike, so surviving peers can serve a dead origin's records.
+//! A full log first replaces long keys with their hashes, oldest first, so that they do not shorten
+//! the retention of other records. Records below a stream's *floor* have been evicted, and only
+//! their summary remains for a while.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,21 +17,21 @@ use crate::time::Instant;
 use crate::wire::batch::Batch;
 use crate::wire::seal::BodyBuffer;
 
-/// How much the log keeps, and what it needs to know to sum up the rest.
+/// Configuration of the log and its summaries.
 #[derive(Clone, Debug)]
 pub struct LogConfig {
-    /// Bytes of batches.
+    /// Maximum total size of the batches, in bytes.
     pub bytes_max: usize,
     /// How long a batch is kept.
     pub age_max: Duration,
-    /// Bytes of summaries.
+    /// Maximum total size of the summaries, in bytes.
     pub summary_bytes_max: usize,
-    /// From keys to hashes, for batches that carry keys.
+    /// The hasher for batches that carry full keys.
     pub hasher: KeyHasher,
 }
 
 impl LogConfig {
-    /// The default sizes.
+    /// Returns the default limits.
     #[must_use]
     pub const fn new(hasher: KeyHasher) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! How far all streams are applied, for a process that goes on where another one was.
+//! Saved stream positions for a warm restart.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,18 @@ use super::Streams;
 use crate::id::{Origin, Seq};
 use crate::limits::{FORGOTTEN_MAX, STREAMS_MAX};
 
-/// How far a peer had applied each stream at some moment, and the last numbers of those that were forgotten.
+/// A snapshot of a peer's applied position in every stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
-    /// Everything up to here.
+    /// The position up to which each tracked stream is applied.
     pub applied: BTreeMap<Origin, Seq>,
-    /// All of it.
+    /// The final sequence numbers of forgotten streams, which are fully applied.
     pub forgotten: BTreeMap<Origin, Seq>,
 }
 
 impl Marks {
-    /// What both reflect. A stream that one of them does not know is in neither.
+    /// Returns the positions that both snapshots have reached. Streams that either one lacks are
+    /// omitted.
     #[must_use]
     pub fn least(&self, other: &Self) -> Self {
         let all = |marks: &Self| -> BTreeMap<Origin, Seq> {
@@ -33,8 +34,10 @@ impl Marks {
 }
 
 impl Streams {
-    /// Goes on from these marks instead of taking streams up at their heads. To be called at the beginning. They count as soon as
-    /// somebody else names a stream: what nobody has any more must not come back by this.
+    /// Resumes from saved positions instead of adopting streams at their heads. Call this first.
+    ///
+    /// A position takes effect only when another peer mentions its stream, so streams that the mesh
+    /// has forgotten are not revived.
     pub fn resume(&mut self, marks: &Marks) {
         let all = marks.applied.iter().chain(&marks.forgotten).take(STREAMS_MAX + FORGOTTEN_MAX);
         self.resumed = Some(all.map(|(&origin, &Seq(applied))| (origin, applied)).collect());
@@ -46,7 +49,7 @@ impl Streams {
         resumed.copied().unwrap_or_default()
     }
 
-    /// How far each stream is applied, here or by the process before.
+    /// Returns the positions applied by this process, or by the process that it resumed from.
     #[must_use]
     pub fn marks_to_resume(&self) -> Marks {
         let before =

@@ -1,12 +1,11 @@
-//! Streams: what this peer issued, what it applied of others, and the log it serves both from.
+//! Per-origin record streams: sequence numbers, duplicate and gap detection, and the log.
 //!
-//! In: own batches, batches that arrived, heads that were heard. Out: whether a batch is new, which
-//! numbers are missing, and the batches of a range for whoever asks. A batch is applied whole or
-//! not at all; applying one twice is harmless, missing one is not.
+//! A batch is applied completely or not at all. Applying one twice is harmless, but missing one is
+//! not.
 //!
-//! The log is one budget for all streams, own and foreign, evicted oldest first; a stream's floor
-//! tells what is left of it, and summaries what the rest touched. This module decides nothing about when to
-//! ask or whom to tell.
+//! All streams share one log, which evicts the oldest batches first. A stream's *floor* is the
+//! lowest sequence number that the log can supply, and summaries describe the evicted records.
+//! Other modules decide when to request or send records.
 
 mod lifecycle;
 mod log;
@@ -33,37 +32,37 @@ pub use self::marks::Marks;
 pub use self::lifecycle::OriginState;
 pub use self::log::LogConfig;
 
-/// A stream first heard of with at most this many records, all still at hand, is pulled from its
-/// start by a joiner; a longer one is adopted at its head, and the cache flushed.
+/// Maximum length of a stream that a joining peer pulls from the start, if all its records are
+/// still available. A longer stream is adopted at its head, and the caches are flushed.
 pub const JOIN_PULL_RECORDS_MAX: u64 = 4_096;
 
-/// What happened to a batch that arrived.
+/// The result of receiving a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Receipt {
     /// Every record in it was applied before.
     Duplicate,
-    /// Something in it is new: apply it.
+    /// The batch has new records and must be applied.
     Fresh,
 }
 
-/// What one stream looks like from here.
+/// A snapshot of the local state of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamView {
-    /// Whose stream.
+    /// The stream's origin.
     pub origin: Origin,
-    /// Everything up to here is applied.
+    /// All records up to this sequence number are applied.
     pub applied: Seq,
-    /// The greatest number known to exist.
+    /// The highest sequence number known to exist.
     pub head: Seq,
-    /// The least number the log here can supply; above `head` when it holds nothing.
+    /// The lowest sequence number that the local log can supply. Above `head` if it has none.
     pub floor: Seq,
-    /// How many numbers up to `head` are not applied.
+    /// The number of records up to `head` that are not applied.
     pub missing: u64,
-    /// Bytes its batches take in the log.
+    /// The size of the stream's batches in the log, in bytes.
     pub log_bytes: usize,
-    /// What became of its origin.
+    /// The state of the origin.
     pub state: OriginState,
-    /// Whether it has ended at `head`: all is applied, and nothing more is expected.
+    /// Whether the stream has ended at `head`: it is fully applied and nothing more is expected.
     pub ended: bool,
 }
 
@@ -112,12 +111,12 @@ impl Stream {
     }
 }
 
-/// Streams of which more is applied than before.
+/// The streams whose applied positions have advanced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Advanced {
-    /// These, at most [`ADVANCED_MAX`].
+    /// These streams, at most [`ADVANCED_MAX`].
     Some(BTreeSet<Origin>),
-    /// Perhaps any.
+    /// Any stream may have advanced.
     All,
 }
 
@@ -153,7 +152,7 @@ pub struct Streams {
     advanced: Advanced,
 }
 
-/// Which bucket of the fingerprint an origin falls into (W-19).
+/// Returns the digest bucket of an origin (W-19).
 #[must_use]
 pub fn bucket_of(origin: Origin) -> usize {
     let mixed = mix(origin.peer.0 ^ origin.boot.0.rotate_left(32));
@@ -166,7 +165,7 @@ fn print_of(origin: Origin, head: u64) -> u64 {
 }
 
 impl Streams {
-    /// The streams of a peer that has issued nothing and heard nothing.
+    /// Creates the state of a peer that has not issued or received any records.
     #[must_use]
     pub fn new(own: Origin, log: LogConfig) -> Self {
         let mut streams = BTreeMap::new();
@@ -192,14 +191,14 @@ impl Streams {
         self.joined || self.resumed.is_some()
     }
 
-    /// This peer's own origin.
+    /// Returns this peer's origin.
     #[must_use]
     pub const fn own(&self) -> Origin {
         self.own
     }
 
-    /// Starts a new own stream, after a higher boot of our name was met. The old one stays and is
-    /// served like a foreign one.
+    /// Starts a new local stream after a change of identity. The old stream stays, and is served
+    /// like a remote one.
     pub fn rename_own(&mut self, own: Origin) {
         self.own = own;
         self.streams.entry(own).or_default();
@@ -207,14 +206,13 @@ impl Streams {
         self.advanced.add(own);
     }
 
-    /// Whether the heads of a mesh have been adopted; before that this peer is a joiner.
+    /// Returns `true` once this peer has adopted the heads of a mesh.
     #[must_use]
     pub const fn joined(&self) -> bool {
         self.joined
     }
 
-    /// Ends joining. Returns whether records were skipped, so that what the caches held until now
-    /// must be flushed.
+    /// Completes joining. Returns `true` if records were skipped, so the caches must be flushed.
     pub fn finish_joining(&mut self) -> bool {
         self.joined = true;
         self.streams.values_mut().for_each(|stream| stream.past = stream.head);
@@ -222,7 +220,8 @@ impl Streams {
         std::mem::take(&mut self.adopted)
     }
 
-    /// Whether a record was issued before this peer had joined, or met its stream, as far as it knows.
+    /// Returns `true` if the record is known to predate this peer's joining or its first contact
+    /// with the stream.
     #[must_use]
     pub fn is_past(&self, origin: Origin, seq: Seq) -> bool {
         !self.joined || self.streams.get(&origin).is_some_and(|stream| seq.0 <= stream.past)
@@ -268,13 +267,13 @@ impl Streams {
         Ok(())
     }
 
-    /// The number the next own batch begins with.
+    /// Returns the first sequence number of the next local batch.
     #[must_use]
     pub fn next_own(&self) -> Seq {
         Seq(self.streams.get(&self.own).map_or(0, |stream| stream.head) + 1)
     }
 
-    /// Logs an own batch, which must begin at [`Streams::next_own`].
+    /// Logs a local batch, which must begin at [`Streams::next_own`].
     pub fn issue(&mut self, batch: Batch, now: Instant) {
         debug_assert_eq!(batch.first, self.next_own(), "own numbers are dense");
         let (own, last) = (self.own, batch.last().0);
@@ -286,7 +285,7 @@ impl Streams {
         self.log.push(own, batch, now);
     }
 
-    /// Whether all of `first..=last` was applied before; such a batch need not even be opened.
+    /// Returns `true` if all of `first..=last` is applied, so the batch need not be decoded.
     #[must_use]
     pub fn is_duplicate(&self, origin: Origin, first: Seq, last: Seq) -> bool {
         match self.streams.get(&origin) {
@@ -295,7 +294,7 @@ impl Streams {
         }
     }
 
-    /// A copy of a batch's bytes, for the log.
+    /// Copies a batch's bytes into a buffer for the log.
     pub fn copy_of(&mut self, wire: &[u8]) -> Arc<BodyBuffer> {
         self.log.copy_of(wire)
     }
@@ -303,8 +302,8 @@ impl Streams {
     /// Marks a batch as applied and logs it.
     ///
     /// # Errors
-    /// [`DropReason::StreamLimit`] or [`DropReason::GapLimit`]: nothing changed but the head, so
-    /// that the batch is pulled later.
+    /// Returns [`DropReason::StreamLimit`] or [`DropReason::GapLimit`] at those limits. Only the
+    /// head is updated, so that the batch is pulled later.
     pub fn receive(
         &mut self,
         origin: Origin,
@@ -328,18 +327,18 @@ impl Streams {
         Ok(Receipt::Fresh)
     }
 
-    /// Makes sure that the stream of a peer that introduces itself is tracked, empty or not.
+    /// Starts tracking the stream of a peer that announces itself, even if the stream is empty.
     ///
     /// # Errors
-    /// [`DropReason::StreamLimit`].
+    /// Returns [`DropReason::StreamLimit`] if too many streams are tracked.
     pub fn ensure_tracked(&mut self, origin: Origin, now: Instant) -> Result<(), DropReason> {
         self.track(origin, 0, now)
     }
 
-    /// Hears that a stream reaches up to `head` at some peer. Returns whether numbers are missing.
+    /// Records a head that another peer reported. Returns `true` if records are missing locally.
     ///
     /// # Errors
-    /// [`DropReason::StreamLimit`].
+    /// Returns [`DropReason::StreamLimit`] if too many streams are tracked.
     pub fn hear(&mut self, head: Head, from: PeerId, now: Instant) -> Result<bool, DropReason> {
         let known = self.forgotten(head.origin).unwrap_or_default();
         if head.origin == self.own || head.head.0 == 0 || head.head <= known {
@@ -362,20 +361,20 @@ impl Streams {
         Ok(missing)
     }
 
-    /// Notes who revealed a hole by sending a batch above it.
+    /// Records the peer that revealed a gap by sending a later batch.
     pub fn revealed(&mut self, origin: Origin, from: PeerId) {
         if let Some(stream) = self.streams.get_mut(&origin) {
             stream.revealed_by = Some(from);
         }
     }
 
-    /// Who last revealed numbers of this stream that are missing here.
+    /// Returns the peer that most recently revealed a gap in this stream.
     #[must_use]
     pub fn revealed_by(&self, origin: Origin) -> Option<PeerId> {
         self.streams.get(&origin)?.revealed_by
     }
 
-    /// The missing ranges of a stream, ascending, at most `most`.
+    /// Returns up to `most` missing ranges of a stream, in ascending order.
     #[must_use]
     pub fn missing(&self, origin: Origin, most: usize) -> Vec<(Seq, Seq)> {
         self.streams.get(&origin).map_or_else(Vec::new, |stream| {
@@ -383,14 +382,14 @@ impl Streams {
         })
     }
 
-    /// Whether a stream has a hole or an unreached head.
+    /// Returns `true` if any record up to the stream's head is missing.
     #[must_use]
     pub fn is_missing(&self, origin: Origin) -> bool {
         self.streams.get(&origin).is_some_and(|stream| stream.missing().next().is_some())
     }
 
-    /// Counts a range as applied because everything it touched was flushed, and keeps what that was
-    /// for others who ask.
+    /// Marks an unrecoverable range as applied after its flush, and keeps `touched` as its summary
+    /// for other peers.
     pub fn give_up(&mut self, range: StreamRange, touched: &Touched, now: Instant) {
         let StreamRange { origin, lo, hi } = range;
         let Some(stream) = self.streams.get_mut(&origin) else { return };
@@ -405,31 +404,31 @@ impl Streams {
         }
     }
 
-    /// Lets go of what the log has kept for long enough.
+    /// Evicts log contents that exceed their age limit.
     pub fn expire(&mut self, now: Instant) {
         self.log.expire(now);
     }
 
-    /// What the records from `lo` on touched, where the log has only a summary of them: how far
-    /// that goes, at most up to `hi`, and `None` if it is not known so far.
+    /// Returns the summary of evicted records from `lo`: the last sequence number that it covers,
+    /// at most `hi`, and the affected shards, or `None` if they are unknown.
     #[must_use]
     pub fn summary(&self, origin: Origin, lo: Seq, hi: Seq) -> (Seq, Option<Touched>) {
         let (end, touched) = self.log.summary(origin, lo.0, hi.0);
         (Seq(end), touched)
     }
 
-    /// The logged batches that overlap a range, ascending.
+    /// Returns the logged batches that overlap a range, in ascending order.
     pub fn logged(&self, origin: Origin, lo: Seq, hi: Seq) -> impl Iterator<Item = &Batch> {
         self.log.range(origin, lo.0, hi.0)
     }
 
-    /// When a record came into the log, if it is there.
+    /// Returns when a record was logged, if it is still in the log.
     #[must_use]
     pub fn logged_at(&self, origin: Origin, seq: Seq) -> Option<Instant> {
         self.log.came_at(origin, seq.0)
     }
 
-    /// The parts of `lo..=hi` that are applied here, whether the log still has them or not.
+    /// Returns the parts of `lo..=hi` that are applied, whether or not they are still logged.
     #[must_use]
     pub fn applied_within(&self, origin: Origin, lo: Seq, hi: Seq) -> RangeSet {
         let mut applied = RangeSet::new();
@@ -444,18 +443,18 @@ impl Streams {
         applied
     }
 
-    /// The streams of which more is applied, or which are known better, since the last call.
+    /// Returns the streams whose applied position or known state changed since the last call.
     pub fn take_advanced(&mut self) -> Advanced {
         std::mem::replace(&mut self.advanced, Advanced::Some(BTreeSet::new()))
     }
 
-    /// When the head of a stream last rose, as far as known here.
+    /// Returns when this peer last saw the stream's head advance.
     #[must_use]
     pub fn moved_at(&self, origin: Origin) -> Instant {
         self.streams.get(&origin).map_or(Instant::ZERO, |stream| stream.moved_at)
     }
 
-    /// What of a stream is applied: the contiguous mark and the greatest number seen.
+    /// Returns a stream's contiguous applied position and the highest sequence number seen.
     #[must_use]
     pub fn marks(&self, origin: Origin) -> (Seq, Seq) {
         self.streams
@@ -463,42 +462,43 @@ impl Streams {
             .map_or_else(Default::default, |stream| (Seq(stream.applied), Seq(stream.head)))
     }
 
-    /// Whether the marks of a stream say more than is true: a joiner took it up at a head, and what
-    /// the caches hold from before is not flushed yet.
+    /// Returns `true` if a joining peer adopted the stream at its head and has not flushed its
+    /// caches yet, so the stream's positions overstate what the caches reflect.
     #[must_use]
     pub fn is_adopted(&self, origin: Origin) -> bool {
         !self.joined && self.streams.get(&origin).is_some_and(|stream| stream.adopted)
     }
 
-    /// How many streams were ever tracked.
+    /// Returns the total number of streams ever tracked.
     #[must_use]
     pub const fn taken_up(&self) -> u64 {
         self.taken_up
     }
 
-    /// How many streams are tracked.
+    /// Returns the number of streams currently tracked.
     #[must_use]
     pub fn count(&self) -> usize {
         self.streams.len()
     }
 
-    /// Every stream with its contiguous mark and its head, ascending.
+    /// Returns each stream with its contiguous applied position and its head, ordered by origin.
     pub fn all_marks(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
         self.streams.iter().map(|(&o, stream)| (o, Seq(stream.applied), Seq(stream.head)))
     }
 
-    /// Every stream with the greatest number that is applied of it, whatever is missing below, ascending.
+    /// Returns each stream's highest applied sequence number, ignoring gaps, ordered by origin.
     pub fn greatest_applied(&self) -> impl Iterator<Item = (Origin, Seq)> {
         let greatest = |stream: &Stream| stream.above.last().unwrap_or(stream.applied);
         self.streams.iter().map(move |(&origin, stream)| (origin, Seq(greatest(stream))))
     }
 
-    /// Every stream, ascending: the number after which this peer took it up, and its contiguous mark.
+    /// Returns each stream with the position at which this peer adopted it and its contiguous
+    /// applied position, ordered by origin.
     pub fn begun(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
         self.streams.iter().map(|(&o, stream)| (o, Seq(stream.begun), Seq(stream.applied)))
     }
 
-    /// The fingerprint of the head vector, by bucket.
+    /// Returns the fingerprint of all heads, by bucket.
     #[must_use]
     pub const fn fingerprint(&self) -> [u64; DIGEST_BUCKETS] {
         self.buckets
@@ -508,14 +508,14 @@ impl Streams {
         Head { origin, head: Seq(stream.head), floor: Seq(self.log.floor(origin)) }
     }
 
-    /// This peer's own head.
+    /// Returns the head of this peer's stream.
     #[must_use]
     pub fn own_head(&self) -> Head {
         let head = self.streams.get(&self.own).map_or(0, |stream| stream.head);
         Head { origin: self.own, head: Seq(head), floor: Seq(self.log.floor(self.own)) }
     }
 
-    /// Heads of the non-empty streams that fall into a bucket for which `wanted` holds.
+    /// Returns the heads of the non-empty streams in the buckets that `wanted` selects.
     pub fn heads(&self, wanted: impl Fn(usize) -> bool) -> impl Iterator<Item = Head> {
         self.streams
             .iter()
@@ -523,13 +523,13 @@ impl Streams {
             .map(|(&origin, stream)| self.head_of(origin, stream))
     }
 
-    /// Whether any head rose since `since`.
+    /// Returns `true` if any head has advanced since `since`.
     #[must_use]
     pub fn any_moved_since(&self, since: Instant) -> bool {
         self.moved_at >= since
     }
 
-    /// Heads that rose since `since`, at most `most`.
+    /// Returns up to `most` heads that have advanced since `since`.
     pub fn moved_since(&self, since: Instant, most: usize) -> impl Iterator<Item = Head> {
         // A quiet mesh of many streams is not searched for each packet.
         let streams = (self.moved_at >= since).then_some(&self.streams);
@@ -541,7 +541,7 @@ impl Streams {
             .map(|(&origin, stream)| self.head_of(origin, stream))
     }
 
-    /// Every stream, for status pages.
+    /// Returns a snapshot of every stream, for status output.
     pub fn views(&self, now: Instant) -> impl Iterator<Item = StreamView> {
         self.streams.iter().map(move |(&origin, stream)| StreamView {
             origin,
@@ -555,19 +555,19 @@ impl Streams {
         })
     }
 
-    /// Bytes in the log, and the most it may hold.
+    /// Returns the log's current and maximum size, in bytes.
     #[must_use]
     pub const fn log_bytes(&self) -> (usize, usize) {
         self.log.bytes()
     }
 
-    /// Bytes of summaries of what the log dropped.
+    /// Returns the size of the summaries of evicted records, in bytes.
     #[must_use]
     pub const fn summary_bytes(&self) -> usize {
         self.log.summary_bytes()
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         let mut buckets = [0; DIGEST_BUCKETS];
         for (&origin, stream) in &self.streams {

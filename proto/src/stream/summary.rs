@@ -1,9 +1,9 @@
-//! Summaries of what the log dropped: which shards of which namespaces its records touched.
+//! Summaries of evicted records: the shards of each namespace that they affected.
 //!
-//! The second step of three. Records come first; when they leave the log, each stream's summary
-//! takes in their numbers and what they touched; when summaries take too much memory, neighbours of
-//! the stream that has most are joined, so that their resolution falls and nothing is lost; when
-//! that does not help, or a day has passed, only the marks remain, which know the numbers alone.
+//! History degrades in three steps. Records are first kept in the log. On eviction, their sequence
+//! numbers and shards are added to the stream's summaries. If summaries use too much memory,
+//! adjacent ones of the largest stream are merged, which loses precision but not coverage. If that
+//! is not enough, or after a day, only the applied positions remain.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,13 +1,12 @@
-//! Batches: records that travel together, as an rkyv archive of columns.
+//! Batch encoding: consecutive records in a columnar rkyv archive.
 //!
-//! A batch is immutable from the moment its origin numbers it: every peer logs and serves the same
-//! bytes. Columns (struct of arrays) keep a hash at eight bytes and let a receiver walk them in
-//! place. Where keys travel in full, each stores only what differs from the key before it, and the
-//! archive is compressed with LZ4 when that saves a tenth. Notes follow the archive: most batches have
-//! none, and pay nothing for them.
+//! A batch is immutable once its origin has numbered it, so every peer logs and serves the same
+//! bytes. The columnar layout stores a hash in eight bytes and allows zero-copy reads. Full keys
+//! are prefix-compressed against the previous key, and the archive is compressed with LZ4 if that
+//! saves at least 10%. Notes follow the archive, and cost nothing when there are none.
 //!
-//! In: records, one by one. Out: [`Batch`], and on the far side a [`Body`] that was checked once
-//! and can be walked any number of times. Nothing here knows streams, peers or time.
+//! [`BatchBuilder`] produces a [`Batch`]. The receiver validates it once into a [`Body`], which can
+//! be iterated any number of times.
 
 mod body;
 
@@ -62,7 +61,7 @@ const COMPRESS_BYTES_MIN: usize = 128;
 const ARCHIVE_OVERHEAD: usize = 72;
 const RUN_BYTES: usize = 8;
 
-/// Gathers records into the next batch.
+/// Accumulates records for the next batch.
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
     columns: Columns,
@@ -77,32 +76,34 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// How many records are waiting.
+    /// Returns the number of records added so far.
     #[must_use]
     pub const fn len(&self) -> u32 {
         self.records
     }
 
-    /// Whether nothing is waiting.
+    /// Returns `true` if no records have been added.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.records == 0
     }
 
-    /// Bytes of the batch if it were finished now, before compression.
+    /// Returns the current size of the batch before compression, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes + ARCHIVE_OVERHEAD
     }
 
-    /// Adds a record if the batch then stays within `limit` bytes; the first record of a batch
-    /// always fits. Returns whether it was added.
+    /// Adds a record if the batch stays within `limit` bytes, and returns whether it was added. The
+    /// first record always fits.
     pub fn push(&mut self, record: &Record<'_>, limit: usize) -> bool {
         self.push_group(slice::from_ref(record), limit)
     }
 
-    /// As [`push`](Self::push), with all of them or none. More than one are a group, with a run of its
-    /// own: they say the same but for their keys, and all have a text, or none has.
+    /// Like [`push`](Self::push), but adds all records or none.
+    ///
+    /// Several records form an atomic group with its own run. They must differ only in their keys,
+    /// and either all or none must have a text.
     pub fn push_group(&mut self, records: &[Record<'_>], limit: usize) -> bool {
         let Some(&first) = records.first() else { return true };
         let grouped = (records.len() > 1)
@@ -182,7 +183,7 @@ impl BatchBuilder {
         self.last_text.extend_from_slice(text);
     }
 
-    /// Closes the batch as `first..first + len()` and empties the builder for the next one.
+    /// Finishes the batch with the sequence numbers `first..first + len()`, and resets the builder.
     pub fn finish(&mut self, first: Seq, base: Hlc) -> Batch {
         let capacity = self.bytes();
         let archive = to_bytes_in::<_, Failure>(&self.columns, BodyBuffer::with_capacity(capacity))
@@ -232,43 +233,43 @@ fn compress(archive: &BodyBuffer) -> Option<BodyBuffer> {
     Some(aligned)
 }
 
-/// How the bytes of a batch are to be read.
+/// The encoding flags of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Form {
-    /// The archive is an LZ4 block.
+    /// Whether the archive is an LZ4 block.
     pub lz4: bool,
-    /// Notes follow the archive, and where they begin is in the last four bytes.
+    /// Whether notes follow the archive. The last four bytes then hold their offset.
     pub noted: bool,
 }
 
-/// A numbered batch as it lies in logs and travels in packets.
+/// An encoded, numbered batch, as stored in logs and sent in packets.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// The number of its first record.
+    /// The sequence number of the first record.
     pub first: Seq,
-    /// How many records it has, at least one.
+    /// The number of records, at least 1.
     pub count: u32,
-    /// The version of all its records.
+    /// The timestamp of all its records.
     pub base: Hlc,
-    /// Bytes of the archive before compression.
+    /// The size of the archive before compression, in bytes.
     pub raw_len: u32,
-    /// How `wire` is to be read.
+    /// The encoding of `wire`.
     pub form: Form,
-    /// The bytes that travel.
+    /// The encoded bytes.
     pub wire: Arc<BodyBuffer>,
 }
 
 impl Batch {
-    /// The number of its last record.
+    /// Returns the sequence number of the last record.
     #[must_use]
     pub const fn last(&self) -> Seq {
         Seq(self.first.0 + self.count as u64 - 1)
     }
 
-    /// Decompresses where needed and checks everything a reader relies on.
+    /// Decompresses the batch if necessary, and validates it.
     ///
     /// # Errors
-    /// [`DropReason::BadBatch`].
+    /// Returns [`DropReason::BadBatch`] if the batch is malformed.
     pub fn open(&self) -> Result<Body, DropReason> {
         self.read().ok_or(DropReason::BadBatch)
     }

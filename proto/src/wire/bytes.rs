@@ -1,36 +1,36 @@
-//! Cursors over little-endian bytes: the reader checks every length, the writer only appends.
+//! A bounds-checked reader and an append-only writer for little-endian data.
 
 use crate::error::DropReason;
 
-/// Reads numbers and slices off the front of a byte string.
+/// A cursor that reads integers and slices from a byte slice.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// A reader at the start of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
 
-    /// What has not been read yet.
+    /// Returns the unread bytes.
     #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// Whether everything was read.
+    /// Returns `true` if all bytes have been read.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// The next `len` bytes.
+    /// Reads `len` bytes.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] when fewer are left.
+    /// Returns [`DropReason::Truncated`] if too few bytes remain.
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], DropReason> {
         let (head, tail) = self.bytes.split_at_checked(len).ok_or(DropReason::Truncated)?;
         self.bytes = tail;
@@ -43,48 +43,48 @@ impl<'a> Reader<'a> {
         Ok(*head)
     }
 
-    /// The next byte.
+    /// Reads one byte.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] when none is left.
+    /// Returns [`DropReason::Truncated`] if no bytes remain.
     pub fn u8(&mut self) -> Result<u8, DropReason> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// The next two bytes as a number.
+    /// Reads a little-endian `u16`.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] when fewer are left.
+    /// Returns [`DropReason::Truncated`] if too few bytes remain.
     pub fn u16(&mut self) -> Result<u16, DropReason> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
-    /// The next four bytes as a number.
+    /// Reads a little-endian `u32`.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] when fewer are left.
+    /// Returns [`DropReason::Truncated`] if too few bytes remain.
     pub fn u32(&mut self) -> Result<u32, DropReason> {
         Ok(u32::from_le_bytes(self.array()?))
     }
 
-    /// The next eight bytes as a number.
+    /// Reads a little-endian `u64`.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] when fewer are left.
+    /// Returns [`DropReason::Truncated`] if too few bytes remain.
     pub fn u64(&mut self) -> Result<u64, DropReason> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// The next sixteen bytes as they are.
+    /// Reads an array of 16 bytes.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] when fewer are left.
+    /// Returns [`DropReason::Truncated`] if too few bytes remain.
     pub fn bytes16(&mut self) -> Result<[u8; 16], DropReason> {
         self.array()
     }
 }
 
-/// Appends numbers to a byte string.
+/// Appends little-endian integers to a buffer.
 pub trait Write {
     /// Appends a byte.
     fn put_u8(&mut self, value: u8);

@@ -1,22 +1,22 @@
-//! What a record says of a lease: its name, and for how long it is alive from now on.
+//! Encoding of lease records: a lease's remaining lifetime and its name.
 //!
-//! It travels as the record's text, `30000 login:42`, so that whoever watches can read it.
+//! The record's text is readable by watchers, for example `30000 login:42`.
 
 use std::str;
 
 use crate::limits::TAG_BYTES_MAX;
 
-/// What a record says of a lease.
+/// A grant, renewal or revocation of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRecord<'a> {
-    /// How long it is alive, from when the record arrives, in milliseconds. With 0 it is over.
+    /// The lifetime in milliseconds from the record's arrival. 0 revokes the lease.
     pub lifetime_ms: u32,
-    /// Its name: 1 to [`TAG_BYTES_MAX`] bytes.
+    /// The lease's name, 1 to [`TAG_BYTES_MAX`] bytes.
     pub name: &'a [u8],
 }
 
 impl<'a> LeaseRecord<'a> {
-    /// Reads it off a record's text, if that is one.
+    /// Decodes a record's text. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(text: &'a [u8]) -> Option<Self> {
         let space = text.iter().position(|&byte| byte == b' ')?;
@@ -27,7 +27,7 @@ impl<'a> LeaseRecord<'a> {
         Some(Self { lifetime_ms, name })
     }
 
-    /// The text of the record that says it.
+    /// Encodes the record's text.
     #[must_use]
     pub fn text(&self) -> Vec<u8> {
         let mut text = format!("{} ", self.lifetime_ms).into_bytes();
@@ -35,8 +35,8 @@ impl<'a> LeaseRecord<'a> {
         text
     }
 
-    /// Whether a record with this text only keeps a lease alive: who misses it holds less than it may, and
-    /// nothing that it may not.
+    /// Returns `true` if the text only grants or renews a lease. Missing such a record can cause
+    /// extra misses, but never a stale read.
     #[must_use]
     pub fn only_keeps(text: &[u8]) -> bool {
         LeaseRecord::read(text).is_some_and(|lease| lease.lifetime_ms > 0)

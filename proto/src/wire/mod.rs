@@ -1,7 +1,7 @@
-//! The bytes on the wire: packets, their sections, batches of records and the seal around them.
+//! The wire format: packets, sections, record batches and encryption.
 //!
-//! `WIRE.md` is the standard; the rules it numbers (`W-1`, `W-2`, ...) are cited here and in the
-//! tests. Nothing in this module keeps state or trusts a length it has not checked.
+//! `proto/WIRE.md` is the specification. Code and tests cite its rules as `W-1`, `W-2` and so on.
+//! The codecs keep no protocol state and validate every length before using it.
 
 pub mod batch;
 pub mod bytes;

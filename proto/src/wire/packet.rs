@@ -1,42 +1,43 @@
-//! One datagram: a clear header of 40 bytes, then the sealed body.
+//! Packet layout: a 40-byte cleartext header, followed by the encrypted or checksummed body.
 //!
-//! The body begins with who is speaking (16 bytes), then sections (see [`super::section`]). Because
-//! header and prelude are multiples of eight, sections lie at aligned places of the opened body.
+//! The body has a 16-byte prelude that identifies the sender, and then sections (see
+//! [`super::section`]). Header and prelude are multiples of eight bytes, so sections are aligned in
+//! the decrypted body.
 
 use crate::error::DropReason;
 use crate::id::{Boot, ClusterTag, Origin, PeerId};
 use crate::wire::bytes::{Reader, Write};
 
-/// Names a process on the wire: drawn at random when it starts.
+/// A random ID that a process chooses at startup to identify itself on the wire.
 pub type SenderId = [u8; 16];
 
 /// The first byte of every packet (W-1).
 pub const MAGIC: u8 = 0x57;
-/// The wire version this code speaks.
+/// The current wire version.
 pub const VERSION: u8 = 2;
-/// The oldest one that it reads.
+/// The oldest wire version that this code can read.
 pub const OLDEST_VERSION: u8 = 2;
-/// Bytes of the clear header (W-1).
+/// Length of the cleartext header, in bytes (W-1).
 pub const HEADER_BYTES: usize = 40;
-/// Bytes of the prelude inside the seal (W-4).
+/// Length of the prelude at the start of the body, in bytes (W-4).
 pub const PRELUDE_BYTES: usize = 16;
 
-/// The clear header (W-1); the seal covers it as associated data.
+/// The cleartext packet header (W-1), which is authenticated as associated data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The wire version the sender speaks.
+    /// The sender's wire version.
     pub version: u8,
     /// The oldest version that can read this packet (W-2).
     pub readable_by: u8,
-    /// Which cipher closes the body; 0 with the plain check.
+    /// The cipher suite, or 0 if the body is unencrypted.
     pub suite: u8,
-    /// Which key closes the body; 0 is the plain check.
+    /// The encryption key's ID, or 0 if the body is unencrypted.
     pub key_id: u32,
     /// The mesh this packet belongs to.
     pub cluster: ClusterTag,
-    /// Drawn at the sender's start: names its nonce space.
+    /// The sender's random ID, which identifies its nonce space.
     pub sender: SenderId,
-    /// Counts the sender's packets; never reused with other bytes.
+    /// The sender's packet counter, which is never reused for different contents.
     pub counter: u64,
 }
 
@@ -53,10 +54,10 @@ impl Header {
         out.put_u64(self.counter);
     }
 
-    /// Reads the header off the front of a datagram; the rest is the sealed body.
+    /// Decodes the header of a datagram, and returns it with the still-protected body.
     ///
     /// # Errors
-    /// [`DropReason::NotWeft`], [`DropReason::Truncated`], [`DropReason::FutureVersion`],
+    /// Returns [`DropReason::NotWeft`], [`DropReason::Truncated`], [`DropReason::FutureVersion`],
     /// [`DropReason::PastVersion`] or [`DropReason::ForeignCluster`], in this order (W-3).
     pub fn decode(
         datagram: &[u8],
@@ -98,10 +99,10 @@ pub fn encode_prelude(origin: Origin, out: &mut Vec<u8>) {
     out.put_u64(origin.boot.0);
 }
 
-/// Reads the prelude off the front of an opened body.
+/// Decodes the prelude at the start of a decrypted body.
 ///
 /// # Errors
-/// [`DropReason::Truncated`].
+/// Returns [`DropReason::Truncated`] if the input is too short.
 pub fn decode_prelude(reader: &mut Reader<'_>) -> Result<Origin, DropReason> {
     Ok(Origin { peer: PeerId(reader.u64()?), boot: Boot(reader.u64()?) })
 }

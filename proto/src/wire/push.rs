@@ -1,6 +1,6 @@
-//! What a record says of a key whose new value travels with it, for caches that have an older one.
+//! Encoding of push updates: invalidations that carry the new value for caches with an older one.
 //!
-//! It travels as the record's text, in the form of a message: the key, and what is said of it.
+//! The update is the record's text, in message format (a key and a payload).
 
 use crate::limits::KEY_BYTES_MAX;
 use crate::wire::bytes::{Reader, Write as _};
@@ -11,16 +11,16 @@ use crate::wire::record::{message_text, split_message};
 pub struct PushRecord<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The value's version at its source: of one key it only rises.
+    /// The value's version at its source, which increases monotonically per key.
     pub version: u64,
-    /// How the value is written.
+    /// The name of the codec that encoded the value.
     pub codec: &'a str,
-    /// The value.
+    /// The encoded value.
     pub value: &'a [u8],
 }
 
 impl<'a> PushRecord<'a> {
-    /// Reads it off a record's text, if that is one.
+    /// Decodes a record's text. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(text: &'a [u8]) -> Option<Self> {
         let (key, says) = split_message(text);
@@ -30,7 +30,7 @@ impl<'a> PushRecord<'a> {
         Some(Self { key, version, codec, value: says.rest() })
     }
 
-    /// The text of the record that says it; `None` when that exceeds [`KEY_BYTES_MAX`].
+    /// Encodes the record's text. Returns `None` if it would exceed [`KEY_BYTES_MAX`].
     #[must_use]
     pub fn text(&self) -> Option<Vec<u8>> {
         let Self { key, version, codec, value } = *self;

@@ -1,109 +1,111 @@
-//! What a record says of a value that its holders keep: set, deleted, merged, or all of them cleared.
+//! Encoding of changes to replicated values: set, delete, merge and clear.
 //!
-//! It travels as the record's text, in the form of a message: a key, and what is said of it. Whoever has only a
-//! cache of the namespace drops the key.
+//! The change is the record's text, in message format (a key and a payload). A peer that only
+//! caches the namespace invalidates the key.
 
 use crate::id::{Boot, Origin, PeerId};
 use crate::limits::{KEY_BYTES_MAX, TAG_BYTES_MAX};
 use crate::wire::bytes::{Reader, Write as _};
 use crate::wire::record::split_message;
 
-/// Bytes of key and value together, at most.
+/// Maximum combined size of a key and its value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a key, or of a field: the key travels with each piece of a long text.
+/// Maximum size of a key or field, in bytes. Each fragment of a large value repeats the key.
 pub const VALUE_KEY_BYTES_MAX: usize = 32_000;
 const _: () = assert!(VALUE_KEY_BYTES_MAX + PIECE_BYTES + 64 <= KEY_BYTES_MAX);
 /// Bytes of a text beside these: what replaces many shares takes most.
 const BESIDE_BYTES_MAX: usize = 128 << 10;
 /// Bytes that a record has of a text that is too long for one.
 const PIECE_BYTES: usize = 32 << 10;
-/// Pieces of the longest text.
+/// Maximum number of fragments of one write.
 pub const PIECES_MAX: usize = (VALUE_BYTES_MAX + BESIDE_BYTES_MAX).div_ceil(PIECE_BYTES);
 /// Set in the byte that says what happened, where a record of another mesh said it first.
 const IS_COPY: u8 = 0x80;
-/// No clock comes here before the year 6429. Whoever says more would leave nobody a greater version.
+/// Maximum version, which no clock reaches before the year 6429. The limit leaves room for later
+/// writes to get a greater version.
 pub const VERSION_MAX: u64 = 1 << 63;
 
-/// What a record says of a value.
+/// A change to a replicated value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueRecord<'a> {
-    /// Of several writes of a key the one with the greatest version stays; 1 to [`VERSION_MAX`].
+    /// The last-writer-wins version, from 1 to [`VERSION_MAX`]. The greatest version wins.
     pub version: u64,
-    /// The key; empty where all of them are meant.
+    /// The key, or empty if the change applies to all keys.
     pub key: &'a [u8],
-    /// The last of these, a record of another region's mesh, said it first. The others before it said nothing of the namespace.
+    /// For a change forwarded from another region, a range in the source stream that ends with the
+    /// original record. The earlier records in the range did not affect this namespace.
     pub of: Option<RecordRange>,
-    /// What happened.
+    /// The change.
     pub change: ValueChange<'a>,
 }
 
-/// What happened to a value.
+/// An operation on a replicated value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueChange<'a> {
-    /// It is this now.
+    /// Sets the value.
     Set {
-        /// For how long, in milliseconds from when the record arrives; with 0 for ever.
+        /// Time to live in milliseconds from the record's arrival, or 0 for no expiry.
         lives_ms: u32,
-        /// What it was set with, as [`Tags`] writes it.
+        /// The value's tags.
         tags: Tags<'a>,
         /// The value.
         value: &'a [u8],
     },
-    /// It is gone.
+    /// Deletes the value.
     Delete,
-    /// All that are there and have a lower version are gone.
+    /// Deletes all values that have a lower version.
     Clear,
-    /// One writer's share of it is this, beside those of others.
+    /// Sets one writer's CRDT state (its share), which is merged with that of other writers.
     Share {
         /// As for [`Set`](Self::Set).
         lives_ms: u32,
         /// As for [`Set`](Self::Set).
         tags: Tags<'a>,
-        /// It ends no later than what is there.
+        /// Whether the share expires no later than the existing value.
         keeps_time: bool,
-        /// Tells it from other writers' of the same field.
+        /// Distinguishes this share from other writers' shares of the same field.
         writer: u64,
-        /// Of which field of the key, where it has some.
+        /// The field, if the value has fields.
         field: &'a [u8],
-        /// The share.
+        /// The writer's state.
         value: &'a [u8],
-        /// Shares of the key that it takes the place of.
+        /// The records whose shares of this key are superseded.
         replaced: RecordRanges<'a>,
     },
-    /// Shares of the key are gone.
+    /// Removes shares of the key.
     Remove {
-        /// All of them are of this field; of any, if there is none.
+        /// The field to remove shares from, or `None` for all fields.
         field: Option<&'a [u8]>,
-        /// These.
+        /// The records whose shares are removed.
         replaced: RecordRanges<'a>,
     },
-    /// A part of another record's text, which is too long for one record.
+    /// A fragment of a change that is too large for one record.
     Piece {
-        /// Tells it from other texts of the stream.
+        /// Identifies the fragmented change within its stream.
         number: u32,
-        /// Which part this is, from 0, and how many there are, up to [`PIECES_MAX`].
+        /// The fragment's index from 0, and the number of fragments, at most [`PIECES_MAX`].
         place: (u16, u16),
-        /// The part.
+        /// The fragment's bytes.
         text: &'a [u8],
     },
-    /// It was set, but the log had no room for that any more. Other holders have it.
+    /// A write whose value was removed from the log to save space. Other replicas have the value.
     Cut,
 }
 
 impl ValueChange<'_> {
-    /// Whether something comes that was not there.
+    /// Returns `true` if the change adds data.
     #[must_use]
     pub const fn adds(&self) -> bool {
         matches!(self, Self::Set { .. } | Self::Share { .. })
     }
 }
 
-/// Names that a value was set with, each of 1 to [`TAG_BYTES_MAX`] bytes.
+/// The encoded tags of a value. Each tag has 1 to [`TAG_BYTES_MAX`] bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tags<'a>(&'a [u8]);
 
 impl<'a> Tags<'a> {
-    /// Them as they travel: the length of each in two bytes, and its bytes. `None` where one is empty or too long.
+    /// Encodes tags with two-byte length prefixes. Returns `None` if one is empty or too long.
     pub fn bytes<T: AsRef<[u8]>>(tags: impl IntoIterator<Item = T>) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         for tag in tags {
@@ -115,7 +117,7 @@ impl<'a> Tags<'a> {
         Some(out)
     }
 
-    /// Them out of [`bytes`](Self::bytes); `None` for what it did not write.
+    /// Decodes the output of [`bytes`](Self::bytes). Returns `None` if it is malformed.
     #[must_use]
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let tags = Self(bytes);
@@ -123,7 +125,7 @@ impl<'a> Tags<'a> {
         (read == bytes.len()).then_some(tags)
     }
 
-    /// Each of them.
+    /// Returns an iterator over the tags.
     pub fn iter(self) -> impl Iterator<Item = &'a [u8]> {
         let mut rest = self.0;
         std::iter::from_fn(move || {
@@ -136,25 +138,25 @@ impl<'a> Tags<'a> {
         })
     }
 
-    /// As they travel.
+    /// Returns the encoded bytes.
     #[must_use]
     pub const fn as_bytes(self) -> &'a [u8] {
         self.0
     }
 }
 
-/// Records, as ranges of their numbers.
+/// An encoded list of record ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordRanges<'a>(&'a [u8]);
 
-/// Records `lo..=hi` of a stream.
+/// The records `lo..=hi` of a stream, as `(origin, lo, hi)`.
 pub type RecordRange = (Origin, u64, u64);
 
 impl<'a> RecordRanges<'a> {
-    /// Bytes of one range.
+    /// The encoded size of one range, in bytes.
     pub const RANGE_BYTES: usize = 32;
 
-    /// Them as they travel.
+    /// Encodes ranges.
     #[must_use]
     pub fn bytes(ranges: &[RecordRange]) -> Vec<u8> {
         let mut out = Vec::with_capacity(ranges.len() * Self::RANGE_BYTES);
@@ -164,7 +166,7 @@ impl<'a> RecordRanges<'a> {
         out
     }
 
-    /// Them out of [`bytes`](Self::bytes); `None` for what it did not write.
+    /// Decodes the output of [`bytes`](Self::bytes). Returns `None` if it is malformed.
     #[must_use]
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let replaced = Self(bytes);
@@ -172,7 +174,7 @@ impl<'a> RecordRanges<'a> {
         (is_whole && replaced.ranges().all(|(_, lo, hi)| lo <= hi)).then_some(replaced)
     }
 
-    /// The ranges.
+    /// Returns an iterator over the ranges.
     pub fn ranges(self) -> impl Iterator<Item = RecordRange> + 'a {
         self.0.as_chunks::<{ RecordRanges::RANGE_BYTES }>().0.iter().map(|range| {
             let [peer, boot, lo, hi] = [0, 8, 16, 24].map(|at| {
@@ -184,7 +186,7 @@ impl<'a> RecordRanges<'a> {
 }
 
 impl<'a> ValueRecord<'a> {
-    /// Reads it off a record's text, if that is one.
+    /// Decodes a record's text. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(text: &'a [u8]) -> Option<Self> {
         let (key, rest) = split_message(text);
@@ -231,8 +233,10 @@ impl<'a> ValueRecord<'a> {
         (1..=VERSION_MAX).contains(&version).then_some(Self { version, key, of, change })
     }
 
-    /// The text of the record that says it; `None` when key or value are too long: see [`VALUE_KEY_BYTES_MAX`] and
-    /// [`VALUE_BYTES_MAX`]. Beyond [`KEY_BYTES_MAX`] it travels in [pieces](Self::piece).
+    /// Encodes the record's text. A text longer than [`KEY_BYTES_MAX`] must be sent in
+    /// [fragments](Self::piece).
+    ///
+    /// Returns `None` if [`VALUE_KEY_BYTES_MAX`] or [`VALUE_BYTES_MAX`] is exceeded.
     #[must_use]
     pub fn text(&self) -> Option<Vec<u8>> {
         let len = |bytes: &[u8]| u16::try_from(bytes.len()).ok().map(u16::to_le_bytes);
@@ -298,14 +302,14 @@ impl<'a> ValueRecord<'a> {
         Some(text)
     }
 
-    /// Records that it takes to carry a text of this length in parts.
+    /// Returns the number of fragments needed for a text of `len` bytes.
     #[must_use]
     pub const fn pieces(len: usize) -> usize {
         len.div_ceil(PIECE_BYTES)
     }
 
-    /// The text of the record that carries a part of this one, which is too long for one of them; `None` behind
-    /// the last.
+    /// Encodes fragment `at` of a text that is too long for one record. Returns `None` after the
+    /// last fragment.
     #[must_use]
     pub fn piece(text: &'a [u8], number: u32, at: usize) -> Option<Vec<u8>> {
         let Self { version, key, .. } = Self::read(text)?;
@@ -315,7 +319,7 @@ impl<'a> ValueRecord<'a> {
         Self { version, key, of: None, change: ValueChange::Piece { number, place, text } }.text()
     }
 
-    /// Whether a record with this text is the last of a write.
+    /// Returns `true` if a record with this text is the last record of a write.
     #[must_use]
     pub fn ends_write(text: &'a [u8]) -> bool {
         let is_first = |(at, of): (u16, u16)| at + 1 < of;
@@ -329,10 +333,10 @@ impl<'a> ValueRecord<'a> {
         read.and_then(|read| Self { change: ValueChange::Cut, ..read }.text())
     }
 
-    /// Gives the text of a record another version.
+    /// Overwrites the version in an encoded text.
     ///
     /// # Panics
-    /// When it is the text of none.
+    /// Panics if `text` is not an encoded value record.
     pub fn stamp(text: &mut [u8], version: u64) {
         let at = text.len() - split_message(text).1.len() + 1;
         text[at..at + 8].copy_from_slice(&version.to_le_bytes());

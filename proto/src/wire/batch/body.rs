@@ -1,6 +1,4 @@
-//! What a received batch says: checked once, then walked in place any number of times.
-//!
-//! In: the columns of an archive that somebody else made. Out: its runs of records.
+//! Validation of received batches, and zero-copy iteration over their runs of records.
 
 use std::sync::Arc;
 
@@ -51,7 +49,7 @@ pub(super) fn check(columns: &ArchivedColumns, count: u32) -> Option<()> {
     (text == columns.text.len()).then_some(())
 }
 
-/// The records of one checked batch.
+/// The records of a validated batch.
 #[derive(Clone, Debug)]
 pub struct Body {
     pub(super) archive: Arc<BodyBuffer>,
@@ -65,11 +63,11 @@ pub struct Body {
 pub struct Run<'a> {
     /// The namespace's name.
     pub namespace: &'a str,
-    /// What they drop.
+    /// The kind of the records.
     pub kind: RecordKind,
-    /// What is said of them beside.
+    /// Optional metadata, such as priority and targets.
     pub note: Option<Note>,
-    /// The hashes or texts of each.
+    /// The records' hashes or texts.
     pub records: Records<'a>,
 }
 
@@ -78,19 +76,19 @@ impl Body {
         access::<ArchivedColumns, Failure>(&self.archive[..self.len]).ok()
     }
 
-    /// Bytes of the archive in memory.
+    /// Returns the size of the archive in memory, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.archive.len()
     }
 
-    /// Whether the origin waits for confirmations of this batch (W-10).
+    /// Returns `true` if the origin is waiting for acknowledgements of this batch (W-10).
     #[must_use]
     pub fn is_urgent(&self) -> bool {
         self.notes.is_urgent()
     }
 
-    /// Walks the runs in order.
+    /// Calls `visit` with each run, in order.
     pub fn for_each_run<'a>(&'a self, mut visit: impl FnMut(Run<'a>)) {
         let columns = self.columns().expect("invariant: a body was checked when it was opened");
         let names = |index: usize| {
@@ -128,15 +126,14 @@ impl Body {
 /// The records of one run.
 #[derive(Clone, Debug)]
 pub enum Records<'a> {
-    /// Hashes alone.
+    /// Key hashes only.
     Hashes(Hashes<'a>),
-    /// Keys in full, or the tags, prefixes or patterns themselves. Hashes are computed by whoever
-    /// needs them.
+    /// Full keys, tags, prefixes or patterns. The reader computes any hashes it needs.
     Texts(Vec<Vec<u8>>),
 }
 
 impl Records<'_> {
-    /// How many records the run has.
+    /// Returns the number of records in the run.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -145,7 +142,7 @@ impl Records<'_> {
         }
     }
 
-    /// Whether the run is empty; runs of checked batches never are.
+    /// Returns `true` if the run is empty, which is never the case in a validated batch.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

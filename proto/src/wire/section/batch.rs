@@ -1,4 +1,4 @@
-//! Batches on their way: whole, or in fragments.
+//! Sections that carry a whole batch or a fragment of one.
 
 use super::{Kind, Section, put, put_origin, take_origin};
 use crate::clock::hlc::Hlc;
@@ -8,36 +8,36 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, FRAGMENT_BYTES_MIN, TREE
 use crate::wire::batch::Form;
 use crate::wire::bytes::{Reader, Write};
 
-/// Bytes of a batch section before the archive, at most: origin and interval included.
+/// Maximum size of a batch section's header in bytes, including the origin and the interval.
 pub const BATCH_HEADER_BYTES_MAX: usize = 24 + 16 + 16;
 
-/// The part of the members a receiver is responsible for, by their hash with the origin (W-14).
+/// The members that a receiver must relay to, as a range of hashes of member and origin (W-14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interval {
-    /// The least hash in it.
+    /// The lowest hash in the interval.
     pub lo: u64,
-    /// The greatest hash in it.
+    /// The highest hash in the interval.
     pub hi: u64,
-    /// How often it was split.
+    /// The number of times the interval has been split.
     pub level: u8,
 }
 
-/// What a batch or fragment section says before its bytes (W-9).
+/// The header of a batch or fragment section (W-9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHead {
-    /// Whose stream.
+    /// The stream's origin.
     pub origin: Origin,
-    /// Number of the first record.
+    /// The sequence number of the first record.
     pub first: Seq,
-    /// How many records.
+    /// The number of records.
     pub count: u32,
-    /// Their version.
+    /// The timestamp of the records.
     pub base: Hlc,
-    /// Bytes of the archive before compression.
+    /// The size of the archive before compression, in bytes.
     pub raw_len: u32,
-    /// How the bytes are to be read.
+    /// The encoding of the archive.
     pub form: Form,
-    /// What the receiver shall relay; `None` for nothing.
+    /// The members that the receiver must relay the batch to, if any.
     pub interval: Option<Interval>,
 }
 
@@ -47,7 +47,7 @@ const FLAG_INTERVAL: u8 = 4;
 const FLAG_NOTED: u8 = 8;
 
 impl BatchHead {
-    /// The number of the last record.
+    /// Returns the sequence number of the last record.
     #[must_use]
     pub const fn last(&self) -> Seq {
         Seq(self.first.0 + self.count as u64 - 1)
@@ -112,9 +112,9 @@ impl BatchHead {
 /// A batch in one section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WholeBatch<'a> {
-    /// What it is.
+    /// The batch header.
     pub head: BatchHead,
-    /// Its bytes.
+    /// The encoded batch.
     pub archive: &'a [u8],
 }
 
@@ -130,7 +130,7 @@ impl<'a> WholeBatch<'a> {
     /// Reads the section from a packet of `sender`.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'a>, sender: Origin) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let head = BatchHead::read(section, sender, &mut reader)?;
@@ -138,23 +138,23 @@ impl<'a> WholeBatch<'a> {
     }
 }
 
-/// Which part of a large batch a fragment is (W-13).
+/// The position of a fragment within its batch (W-13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Where in the batch it begins, in bytes.
+    /// The fragment's offset in the batch, in bytes.
     pub offset: u32,
-    /// Bytes of the whole batch.
+    /// The size of the whole batch, in bytes.
     pub whole: u32,
 }
 
-/// A part of a batch that is too large for one packet.
+/// A fragment of a batch that is too large for one packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fragment<'a> {
-    /// What the whole is.
+    /// The header of the whole batch.
     pub head: BatchHead,
-    /// Which part this is.
+    /// The fragment's position.
     pub part: Part,
-    /// Its bytes.
+    /// The fragment's bytes.
     pub bytes: &'a [u8],
 }
 
@@ -172,7 +172,7 @@ impl<'a> Fragment<'a> {
     /// Reads the section from a packet of `sender`.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'a>, sender: Origin) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let head = BatchHead::read(section, sender, &mut reader)?;

@@ -1,4 +1,4 @@
-//! The endings section: where streams of origins that are gone end (W-30).
+//! The endings section: final sequence numbers of streams whose origins are gone (W-30).
 
 use super::{Kind, Section, put, put_origin, take_origin};
 use crate::error::DropReason;
@@ -9,12 +9,12 @@ use crate::wire::bytes::{Reader, Write};
 /// The sender has forgotten these streams; without it, it reports their endings.
 const FLAG_FORGOTTEN: u8 = 1;
 
-/// Streams and their last numbers.
+/// A report of ended streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endings {
     /// Whether the sender has forgotten them.
     pub forgotten: bool,
-    /// At most [`ENDINGS_MAX`].
+    /// At most [`ENDINGS_MAX`] streams, each with its final sequence number.
     pub endings: Vec<(Origin, Seq)>,
 }
 
@@ -33,7 +33,7 @@ impl Endings {
     /// Reads the section.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let mut endings = Vec::new();

@@ -1,7 +1,6 @@
-//! Sections by which peers prove to each other how fresh they are (W-60 to W-63).
+//! Sections of the freshness protocol: query, reply, listing and farewell (W-60 to W-63).
 //!
-//! A query, its reply, the listings that come with a reply, and the farewell of a leaver. What
-//! they mean is in `horizon`; here are bytes and their limits.
+//! This module defines their encoding and limits. See `horizon` for their meaning.
 
 use super::{Kind, Section, put, put_origin, take_origin};
 use crate::error::DropReason;
@@ -19,21 +18,21 @@ fn flags_of(parts: usize) -> u8 {
     u8::try_from(parts).expect("invariant: PROOF_PARTS_MAX fits a byte")
 }
 
-/// A question: what is your head, and how fresh are you in these parts (W-60)?
+/// A request for a peer's head and for the age of its proofs in some parts of the streams (W-60).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FreshnessQuery {
-    /// Comes back in the answer.
+    /// Echoed in the reply.
     pub nonce: u64,
-    /// The parts whose ages are asked for, one bit each.
+    /// A bitmap of the parts whose ages are requested.
     pub wanted: u32,
-    /// Fingerprints of the streams the asker knows, one for each part.
+    /// Fingerprints of the streams that the requester knows, one per part.
     pub streams: Vec<u64>,
     /// Fingerprints of their heads, one for each wanted part, ascending.
     pub heads: Vec<u64>,
 }
 
 impl FreshnessQuery {
-    /// Appends the question.
+    /// Appends the query.
     pub fn put(&self, out: &mut Vec<u8>) {
         put(out, Kind::FreshnessQuery, flags_of(self.streams.len()), self.wanted, |out| {
             out.put_u64(self.nonce);
@@ -43,10 +42,10 @@ impl FreshnessQuery {
         });
     }
 
-    /// Reads a question.
+    /// Reads a query.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let parts = take_parts(section)?;
         let mut reader = Reader::new(section.body);
@@ -58,46 +57,45 @@ impl FreshnessQuery {
     }
 }
 
-/// What an answer says of one part.
+/// A reply's information about one part of the streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartReply {
-    /// In microseconds: everything that the part's streams issued longer ago than this is at or
-    /// below the heads of this answer. [`AGE_UNKNOWN`] where it was not asked for or is not known.
+    /// The proof's age in microseconds: all records that the part's streams issued longer ago are
+    /// at or below this reply's heads. [`AGE_UNKNOWN`] if not requested or not known.
     pub age: u32,
-    /// What is listed, by class.
+    /// How the part's streams and heads are reported.
     pub listed: Listed,
 }
 
-/// How the streams and heads of a part are told.
+/// How a reply reports the streams and heads of one part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listed {
-    /// They are the asker's own, as the fingerprints of the query showed.
+    /// They match the fingerprints in the query, so they are not listed.
     Same,
-    /// In listings of so many entries, by [`Class`].
+    /// They follow in listings, with these numbers of entries per [`Class`].
     Entries([u16; 3]),
-    /// Not at all, though the streams differ: the answer was full.
+    /// The streams differ, but the response had no space to list them.
     Untold,
-    /// Not at all: the streams are the asker's own, the heads differ, and the answer was full.
+    /// The streams match and the heads differ, but the response had no space to list them.
     HeadsUntold,
 }
 
-/// An age that is not known.
+/// The sentinel value for an unknown age.
 pub const AGE_UNKNOWN: u32 = u32::MAX;
 
-/// An answer (W-61).
+/// The reply to a freshness query (W-61).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FreshnessReply {
-    /// The question's.
+    /// The query's nonce.
     pub nonce: u64,
-    /// The head of the answerer's own stream, everything counted that was queued when the question
-    /// arrived.
+    /// The responder's head, including every record that was queued when the query arrived.
     pub head: Seq,
-    /// One for each part of the question.
+    /// One entry for each part in the query.
     pub parts: Vec<PartReply>,
 }
 
 impl FreshnessReply {
-    /// Appends the answer.
+    /// Appends the reply.
     pub fn put(&self, out: &mut Vec<u8>) {
         put(out, Kind::FreshnessReply, flags_of(self.parts.len()), 0, |out| {
             out.put_u64(self.nonce);
@@ -118,10 +116,10 @@ impl FreshnessReply {
         });
     }
 
-    /// Reads an answer.
+    /// Reads a reply.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let count = take_parts(section)?;
         let mut reader = Reader::new(section.body);
@@ -147,31 +145,31 @@ impl FreshnessReply {
     }
 }
 
-/// How the sender of a listing counts a stream.
+/// The status of a stream in the watermark of a listing's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Class {
-    /// Its age counts.
+    /// The watermark covers the stream.
     Counted = 0,
-    /// Its origin can't be reached and does not count there.
+    /// The stream is excluded because its origin is unreachable.
     Excluded = 1,
-    /// It is over: nothing follows its head.
+    /// The stream is closed, so no record follows its head.
     Closed = 2,
 }
 
 impl Class {
-    /// All, in the order of their numbers.
+    /// All classes, in the order of their wire numbers.
     pub const ALL: [Self; 3] = [Self::Counted, Self::Excluded, Self::Closed];
 }
 
-/// Streams of one part and one class, in answer to a question (W-62).
+/// The streams of one part and class, sent with a freshness reply (W-62).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
-    /// The question's.
+    /// The query's nonce.
     pub nonce: u64,
-    /// The part.
+    /// The index of the part.
     pub part: u32,
-    /// The class.
+    /// The class of the listed streams.
     pub class: Class,
     /// Streams with their heads as the sender knows them, at most [`LISTING_ENTRIES_MAX`].
     pub entries: Vec<(Origin, Seq)>,
@@ -193,7 +191,7 @@ impl Listing {
     /// Reads a listing.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let class = Class::ALL.get(usize::from(section.flags)).ok_or(DropReason::BadSection)?;
         let mut reader = Reader::new(section.body);
@@ -210,10 +208,10 @@ impl Listing {
     }
 }
 
-/// The sender's stream ends here (W-63).
+/// Announces the end of the sender's stream when it leaves (W-63).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Farewell {
-    /// Its last number.
+    /// The final sequence number.
     pub head: Seq,
 }
 
@@ -226,7 +224,7 @@ impl Farewell {
     /// Reads a farewell.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let head = Seq(Reader::new(section.body).u64()?);
         if head.0 == u64::MAX { Err(DropReason::BadSection) } else { Ok(Self { head }) }

@@ -1,4 +1,4 @@
-//! What peers say of streams: heads, their fingerprints, and confirmations.
+//! Sections that report stream positions: heads, digests and acknowledgements.
 
 use super::{Kind, Section, put, put_origin, take_origin};
 use crate::error::DropReason;
@@ -9,21 +9,21 @@ use crate::wire::bytes::{Reader, Write};
 /// One stream's head and floor (W-15).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// Whose stream.
+    /// The stream's origin.
     pub origin: Origin,
-    /// The greatest number known.
+    /// The highest known sequence number.
     pub head: Seq,
-    /// The least number the sender's log can still supply.
+    /// The lowest sequence number that the sender's log can still supply.
     pub floor: Seq,
 }
 
 /// Bytes of a [`Head`].
 const HEAD_BYTES: usize = 32;
 
-/// Heads, and what their sender wants (W-15).
+/// A list of stream heads, with request flags (W-15).
 #[derive(Clone, Copy, Debug)]
 pub struct Heads<'a> {
-    /// [`ACK_WANTED`](Self::ACK_WANTED) and the other constants.
+    /// A combination of [`ACK_WANTED`](Self::ACK_WANTED) and the other flags.
     pub flags: u8,
     list: List<'a>,
 }
@@ -36,22 +36,23 @@ enum List<'a> {
 }
 
 impl<'a> Heads<'a> {
-    /// The sender asks for a confirmation of the first stream that is named: its own, present or former.
+    /// Requests an acknowledgement of the first listed stream, which is the sender's current or
+    /// former stream.
     pub const ACK_WANTED: u8 = 1;
     /// The sender listed every stream it knows.
     pub const ALL: u8 = 2;
     /// The sender has no stream list of its own yet and asks for all heads.
     pub const WANTED: u8 = 4;
-    /// Beside [`ALL`](Self::ALL): the sender is itself still joining.
+    /// Set with [`ALL`](Self::ALL) if the sender is still joining.
     pub const FROM_JOINER: u8 = 8;
 
-    /// These heads, at most [`HEADS_MAX`].
+    /// Creates a section with at most [`HEADS_MAX`] heads.
     #[must_use]
     pub const fn new(flags: u8, heads: &'a [Head]) -> Self {
         Self { flags, list: List::Given(heads) }
     }
 
-    /// Each of them.
+    /// Returns an iterator over the heads.
     pub fn iter(&self) -> impl Iterator<Item = Head> + use<'a> {
         let (given, packed): (&[Head], &[u8]) = match self.list {
             List::Given(heads) => (heads, &[]),
@@ -75,7 +76,7 @@ impl<'a> Heads<'a> {
     /// Reads the section.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'a>) -> Result<Self, DropReason> {
         let mut heads = section.body.chunks(HEAD_BYTES);
         if heads.len() > HEADS_MAX {
@@ -93,19 +94,19 @@ fn take_head(bytes: &[u8]) -> Result<Head, DropReason> {
     if head.head.0 == u64::MAX { Err(DropReason::BadSection) } else { Ok(head) }
 }
 
-/// What a receiver has of the addressee's stream (W-16).
+/// An acknowledgement of the addressee's stream (W-16).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The stream's boot; its peer is the addressee.
+    /// The addressee's generation, which identifies the stream.
     pub boot: Boot,
-    /// Everything up to here is applied.
+    /// All records up to this sequence number are applied.
     pub applied: Seq,
-    /// The greatest number seen; above `applied` when there is a hole.
+    /// The highest sequence number seen. Greater than `applied` if there is a gap.
     pub highest: Seq,
-    /// Bytes of socket buffer the receiver was granted.
+    /// The size of the receiver's socket buffer, in bytes.
     pub buffer: u32,
-    /// The receiver is joining and took the stream up at a head: what it cached before may be older
-    /// than that, until the flush that ends joining.
+    /// Whether the receiver is joining and adopted the stream at its head. Its caches may predate
+    /// that head until the flush that completes joining.
     pub adopted: bool,
 }
 
@@ -122,7 +123,7 @@ impl Ack {
     /// Reads the section.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`].
+    /// Returns [`DropReason::Truncated`] if the input is too short.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         Ok(Self {
@@ -135,12 +136,12 @@ impl Ack {
     }
 }
 
-/// The fingerprint of a head vector (W-19): streams fall into buckets by their origin.
+/// A fingerprint of all stream heads, bucketed by origin (W-19).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
-    /// Whether an answer is wanted.
+    /// Whether a response is requested.
     pub ask: bool,
-    /// Comes back in the answer; gives the round trip.
+    /// Echoed in the response, to measure the round-trip time.
     pub nonce: u64,
     /// One combined hash of (origin, head) per bucket.
     pub buckets: [u64; DIGEST_BUCKETS],
@@ -160,7 +161,7 @@ impl Digest {
     /// Reads a fingerprint.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`].
+    /// Returns [`DropReason::Truncated`] if the input is too short.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let nonce = reader.u64()?;

@@ -1,12 +1,12 @@
-//! Sections: the typed parts of a packet's body.
+//! Sections: the typed frames of a packet's body.
 //!
-//! Each begins with eight bytes (kind, flags, length, a word whose meaning the kind gives) and is
-//! padded to eight, so that archives in it lie aligned (W-6). A section of unknown kind is skipped
-//! by its length, which is how neighbouring versions get along (W-7).
+//! Each section has an eight-byte header (kind, flags, length and a kind-specific word), and is
+//! padded to a multiple of eight bytes so that archives are aligned (W-6). Readers skip unknown
+//! kinds, which keeps adjacent versions compatible (W-7).
 //!
-//! Each has a type that puts itself into a packet and is taken from one. Only those whose content is
-//! another codec's (SWIM, hellos, the directory), or who have none (probes, multicast that was heard),
-//! are put and read as they are.
+//! Most kinds have a type with `put` (encode) and `take` (decode) methods. Kinds whose content has
+//! its own codec (SWIM, hellos, the directory) or that have no content (probes, multicast reception
+//! reports) are handled as raw sections.
 
 mod batch;
 mod endings;
@@ -30,9 +30,9 @@ pub use self::pulls::{Pull, Pulled, StreamRange};
 pub use self::strangers::{Challenge, Cookie, Keys, Response};
 pub use self::summary::Summary;
 
-/// Bytes before a section's content.
+/// Length of a section header, in bytes.
 pub const SECTION_HEADER_BYTES: usize = 8;
-/// On a probe: the sender's batches can't reach the addressee (W-24).
+/// Probe flag: the sender's batches cannot reach the addressee (W-24).
 pub const PROBE_BLOCKED: u8 = 1;
 
 const fn padded(len: usize) -> usize {
@@ -45,49 +45,49 @@ const fn padded(len: usize) -> usize {
 pub enum Kind {
     /// A batch of records.
     Batch = 1,
-    /// A part of a batch too large for one packet.
+    /// A fragment of a batch that is too large for one packet.
     Fragment = 2,
     /// Heads and floors of streams.
     Heads = 3,
-    /// What a receiver has applied of the addressee's stream.
+    /// An acknowledgement of the addressee's stream.
     Ack = 4,
     /// A request for ranges of streams.
     Pull = 5,
-    /// The end of an answer to a pull.
+    /// The end of a pull response.
     Pulled = 6,
     /// A fingerprint of a head vector.
     Digest = 7,
     /// A SWIM message.
     Swim = 8,
-    /// A greeting.
+    /// A discovery request or reply.
     Hello = 9,
-    /// A part of a directory message.
+    /// A fragment of a directory message.
     Directory = 10,
-    /// The addressee's multicast packets are heard here.
+    /// A report that the addressee's multicast packets reach the sender.
     Heard = 11,
-    /// Padding that tests what the path carries.
+    /// A padded path MTU probe.
     Probe = 12,
-    /// The answer to a probe.
+    /// The acknowledgement of a probe.
     Probed = 13,
-    /// What records touched that left the log.
+    /// The shards affected by records that were evicted from the log.
     Summary = 0x50,
-    /// A cookie for a sender that is not known.
+    /// A cookie for an unverified sender.
     Challenge = 0x40,
-    /// The cookie on its way back.
+    /// An echoed cookie.
     Response = 0x41,
-    /// Which keys the sender has.
+    /// The IDs of the sender's keys.
     Keys = 0x42,
-    /// Where streams of origins that are gone end.
+    /// The final sequence numbers of streams whose origins are gone.
     Endings = 0x51,
-    /// A question how fresh the addressee is.
+    /// A request for a freshness proof.
     FreshnessQuery = 0x60,
-    /// The answer to it.
+    /// The reply to a freshness query.
     FreshnessReply = 0x61,
-    /// Streams with their heads, beside an answer.
+    /// Streams and their heads, sent with a freshness reply.
     Listing = 0x62,
-    /// The sender's stream ends here.
+    /// The end of the sender's stream.
     Farewell = 0x63,
-    /// What holders of values say to one another.
+    /// A message between replicas.
     Holding = 0x70,
 }
 
@@ -122,23 +122,23 @@ impl Kind {
     }
 }
 
-/// One section as it lies in a packet.
+/// A raw section, borrowed from a packet.
 #[derive(Clone, Copy, Debug)]
 pub struct Section<'a> {
-    /// What it is.
+    /// The section's kind.
     pub kind: Kind,
-    /// Bits whose meaning the kind gives.
+    /// Kind-specific flags.
     pub flags: u8,
-    /// A word whose meaning the kind gives.
+    /// A kind-specific header word.
     pub word: u32,
-    /// Its content.
+    /// The section's content.
     pub body: &'a [u8],
 }
 
-/// Takes the next known section off the front; `None` at the end.
+/// Reads the next section of a known kind. Returns `None` at the end of the packet.
 ///
 /// # Errors
-/// [`DropReason::Truncated`] when a length points past the packet.
+/// Returns [`DropReason::Truncated`] if a section extends past the end of the packet.
 pub fn next<'a>(reader: &mut Reader<'a>) -> Result<Option<Section<'a>>, DropReason> {
     while !reader.is_empty() {
         let kind = Kind::from_wire(reader.u8()?);
@@ -154,7 +154,7 @@ pub fn next<'a>(reader: &mut Reader<'a>) -> Result<Option<Section<'a>>, DropReas
     Ok(None)
 }
 
-/// Appends a section whose content `fill` writes. `out` must be at a multiple of eight.
+/// Appends a section whose content `fill` writes. The length of `out` must be a multiple of eight.
 pub fn put(out: &mut Vec<u8>, kind: Kind, flags: u8, word: u32, fill: impl FnOnce(&mut Vec<u8>)) {
     debug_assert!(out.len().is_multiple_of(8), "sections begin at multiples of eight");
     let start = out.len();
@@ -169,7 +169,7 @@ pub fn put(out: &mut Vec<u8>, kind: Kind, flags: u8, word: u32, fill: impl FnOnc
     out.resize(start + SECTION_HEADER_BYTES + padded(len), 0);
 }
 
-/// Bytes a section with `len` bytes of content takes.
+/// Returns the encoded size of a section with `len` bytes of content.
 #[must_use]
 pub const fn size(len: usize) -> usize {
     SECTION_HEADER_BYTES + padded(len)

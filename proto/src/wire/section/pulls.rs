@@ -1,4 +1,4 @@
-//! Pulls: requests for ranges of streams, and how an answer ends.
+//! Sections for retransmission requests (pulls) and for the end of their responses.
 
 use super::{Kind, Section, put, put_origin, take_origin};
 use crate::error::DropReason;
@@ -6,19 +6,19 @@ use crate::id::{Origin, Seq};
 use crate::limits::PULL_RANGES_MAX;
 use crate::wire::bytes::{Reader, Write};
 
-/// A range of one stream, both ends included.
+/// An inclusive range of sequence numbers in one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamRange {
-    /// Whose stream.
+    /// The stream's origin.
     pub origin: Origin,
-    /// The first number.
+    /// The first sequence number.
     pub lo: Seq,
-    /// The last number.
+    /// The last sequence number.
     pub hi: Seq,
 }
 
 impl StreamRange {
-    /// Whether it names numbers that records can have (W-17).
+    /// Returns `true` if this is a valid range of sequence numbers (W-17).
     #[must_use]
     pub const fn is_valid(&self) -> bool {
         self.lo.0 >= 1 && self.lo.0 <= self.hi.0 && self.hi.0 < u64::MAX
@@ -49,16 +49,16 @@ fn take_ranges(reader: &mut Reader<'_>) -> Result<Vec<StreamRange>, DropReason> 
     Ok(ranges)
 }
 
-/// A request for ranges (W-17).
+/// A request to retransmit ranges of records (W-17).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pull {
-    /// Comes back in the answer.
+    /// Echoed in the response.
     pub nonce: u64,
-    /// Bytes of batches the asker takes.
+    /// The maximum total size of the batches in the response, in bytes.
     pub budget: u32,
-    /// What was asked for before has not come: larger packets than the least may not get through.
+    /// Requests minimum-size packets, because an earlier response did not arrive.
     pub small: bool,
-    /// What it asks for, at most [`PULL_RANGES_MAX`].
+    /// The requested ranges, at most [`PULL_RANGES_MAX`].
     pub ranges: Vec<StreamRange>,
 }
 
@@ -74,7 +74,7 @@ impl Pull {
     /// Reads a request.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let nonce = reader.u64()?;
@@ -83,19 +83,19 @@ impl Pull {
     }
 }
 
-/// The end of an answer to a pull (W-18).
+/// The end of a pull response (W-18).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulled {
-    /// The request's.
+    /// The request's nonce.
     pub nonce: u64,
-    /// Ranges this peer has applied and no longer logs.
+    /// Ranges that the responder has applied but evicted from its log.
     pub gone: Vec<StreamRange>,
-    /// Ranges this peer lacks itself.
+    /// Ranges that the responder has not received.
     pub absent: Vec<StreamRange>,
 }
 
 impl Pulled {
-    /// Appends the answer's end.
+    /// Appends the section.
     pub fn put(&self, out: &mut Vec<u8>) {
         debug_assert!(self.gone.len() + self.absent.len() <= PULL_RANGES_MAX, "the caller cuts");
         let gone = u32::try_from(self.gone.len()).unwrap_or(u32::MAX);
@@ -106,10 +106,10 @@ impl Pulled {
         });
     }
 
-    /// Reads an answer's end.
+    /// Reads the section.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let nonce = reader.u64()?;

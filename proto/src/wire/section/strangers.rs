@@ -1,4 +1,4 @@
-//! Sections by which strangers prove that they are live, and peers tell which keys they have.
+//! Sections for challenge-response verification of senders, and for key announcements.
 
 use super::{Kind, Section, put};
 use crate::error::DropReason;
@@ -7,23 +7,23 @@ use crate::limits::KEYS_MAX;
 use crate::wire::bytes::{Reader, Write as _};
 use crate::wire::packet::SenderId;
 
-/// Proves that who returns it has received it at the address it was made for.
+/// A token that, when echoed, proves that the sender can receive packets at its address.
 pub type Cookie = [u8; 16];
 
 /// Content of a challenge that stands alone: as large as the packet that answers it.
 const CHALLENGE_PADDED_BYTES: usize = 56;
 
-/// Asks a sender to return a cookie (W-43).
+/// Asks an unverified sender to echo a cookie (W-43).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Challenge {
-    /// Who is asked.
+    /// The challenged sender.
     pub sender: SenderId,
-    /// What it shall return.
+    /// The cookie to echo.
     pub cookie: Cookie,
 }
 
 impl Challenge {
-    /// Appends the challenge; padded so that its answer, with a challenge of its own, is no larger.
+    /// Appends the challenge. Padding makes it as large as a response with a counter-challenge.
     pub fn put(&self, padded: bool, out: &mut Vec<u8>) {
         put(out, Kind::Challenge, 0, 0, |out| {
             let end = out.len() + CHALLENGE_PADDED_BYTES;
@@ -38,17 +38,17 @@ impl Challenge {
     /// Reads a challenge.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`].
+    /// Returns [`DropReason::Truncated`] if the input is too short.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         Ok(Self { sender: reader.bytes16()?, cookie: reader.bytes16()? })
     }
 }
 
-/// A cookie on its way back (W-43).
+/// An echoed cookie (W-43).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The challenge's.
+    /// The cookie from the challenge.
     pub cookie: Cookie,
 }
 
@@ -58,21 +58,21 @@ impl Response {
         put(out, Kind::Response, 0, 0, |out| out.extend_from_slice(&self.cookie));
     }
 
-    /// Reads a cookie that is returned.
+    /// Reads an echoed cookie.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`].
+    /// Returns [`DropReason::Truncated`] if the input is too short.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         Ok(Self { cookie: Reader::new(section.body).bytes16()? })
     }
 }
 
-/// Which keys the sender has (W-44).
+/// Announces the IDs of the sender's keys (W-44).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
-    /// It wants to know the addressee's.
+    /// Whether the sender requests the addressee's key IDs.
     pub wanted: bool,
-    /// At most [`KEYS_MAX`]; the first one closes its packets.
+    /// At most [`KEYS_MAX`] key IDs, starting with the primary key.
     pub ids: Vec<KeyId>,
 }
 
@@ -87,7 +87,7 @@ impl Keys {
     /// Reads a list.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let mut ids = Vec::new();

@@ -1,8 +1,7 @@
-//! The summary section: what records that left the log had touched (W-29).
+//! The summary section: the shards affected by records that were evicted from the log (W-29).
 //!
-//! It travels in the packet of the answer it belongs to, before the section that ends it. What does
-//! not fit is said more coarsely: whole namespaces instead of shards, or nothing, which means
-//! everything.
+//! It is sent in the last packet of a pull response, before the final section. A summary that does
+//! not fit is widened to whole namespaces, or omitted, which means that everything is affected.
 
 use super::{Kind, Section, StreamRange, put, put_origin, take_origin};
 use crate::error::DropReason;
@@ -14,14 +13,14 @@ use crate::wire::bytes::{Reader, Write};
 const FLAG_SHARDS: u8 = 1;
 const SHARDS_BYTES: usize = 32;
 
-/// What a range touched that its sender no longer logs.
+/// The shards affected by a range that the sender has evicted from its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// The pull's.
+    /// The pull's nonce.
     pub nonce: u64,
-    /// The range.
+    /// The evicted range.
     pub range: StreamRange,
-    /// What it touched; never everything, which needs no summary.
+    /// The affected shards. Never everything, because that needs no summary.
     pub touched: Touched,
 }
 
@@ -33,8 +32,8 @@ fn bytes_of(touched: &Touched) -> usize {
 }
 
 impl Summary {
-    /// A summary whose namespaces take at most so many bytes, as precise as that allows; `None` when
-    /// only "everything" would.
+    /// Creates the most precise summary whose namespaces fit in `bytes_max`. Returns `None` if it
+    /// would have to cover everything.
     #[must_use]
     pub fn fitting(
         nonce: u64,
@@ -70,7 +69,7 @@ impl Summary {
     /// Reads the section.
     ///
     /// # Errors
-    /// [`DropReason::Truncated`] or [`DropReason::BadSection`].
+    /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
     pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let nonce = reader.u64()?;
