@@ -66,7 +66,7 @@ impl LocalHealth {
         }
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
         assert!(self.score <= SCORE_MAX);
     }

@@ -151,7 +151,7 @@ impl Suspicions {
         });
     }
 
-    /// Panics when a promise between the fields is broken.
+    /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
         assert!(self.0.len() <= SUSPICIONS_MAX);
         assert!(self.0.values().all(|suspicion| suspicion.by.len() <= CONFIRMATIONS));
