@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
-# Measures Weft's cache beside other caches on this machine, on the same work and in the same run.
+# Compares Weft's cache with other caches on this machine, on the same workload and in the same run.
 #
-# Builds weft-bench in release mode and runs its cache benchmark: moka, quick_cache, scc::HashCache,
-# TinyUFO and foyer, and maps without eviction as bounds, with the same keys, values and hash;
-# interleaved rounds, medians. Other work on the machine spoils the figures; how much there was is
-# told with them.
+# Builds weft-bench in release mode and runs its cache benchmark against moka, quick_cache,
+# scc::HashCache, TinyUFO and foyer, with non-evicting maps as upper bounds. All use the same keys,
+# values and hasher (TinyUFO has its own). Results are medians of interleaved rounds. Other load on
+# the machine distorts them, so the report includes the CPU usage of other processes.
 #
-#   scripts/bench-cache.sh                              all but hit ratios, as tables (some minutes)
-#   scripts/bench-cache.sh --traces DIR                 with hit ratios on the traces in DIR
-#   scripts/bench-cache.sh --quick                      everything in under a minute, roughly
+#   scripts/bench-cache.sh                              all except hit ratios (several minutes)
+#   scripts/bench-cache.sh --traces DIR                 also hit ratios on the traces in DIR
+#   scripts/bench-cache.sh --quick                      a rough run in about a minute
 #   scripts/bench-cache.sh --only hot_borrow,storm --rounds 9
 #   scripts/bench-cache.sh --output json --plot DIR
 #
-# Flags go to weft-bench (--help lists them). Results are on stdout, all else on stderr.
-# Exit codes: 0 measured, 2 wrong flags, 4 it could not be measured.
+# Flags are passed to weft-bench; see --help. Results go to stdout, everything else to stderr.
+# Exit codes: 0 success, 2 invalid arguments, 4 the benchmark failed to run.
 set -euo pipefail
 
 if [[ "$(uname -s)" != Linux ]]; then

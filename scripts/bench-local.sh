@@ -1,31 +1,31 @@
 #!/usr/bin/env bash
-# Measures Weft, NATS and Redis Pub/Sub on this machine, on the same work and in the same run.
+# Compares Weft, NATS and Redis Pub/Sub on this machine, on the same workload and in the same run.
 #
-# Builds weft-bench in release mode and runs its cluster benchmark: five real processes on
-# loopback, distinct random keys, exact comparison of what was published with what each receiver
-# applied; 1,000 and 10,000 records a second and full speed, medians of five rounds.
+# Builds weft-bench in release mode and runs its cluster benchmark: five processes on loopback
+# exchange invalidations of distinct random keys, and every receiver is checked for lost records.
+# Reports medians of five rounds at 1,000 records/s, 10,000 records/s and full speed.
 #
-#   scripts/bench-local.sh                         all of it, as a table (some minutes)
+#   scripts/bench-local.sh                         full run, as a table (several minutes)
 #   scripts/bench-local.sh --quick                 one round, fewer records
 #   scripts/bench-local.sh --output json --plot latency.svg
 #   scripts/bench-local.sh --rate 0 --records 1000000 --systems weft
-#   scripts/bench-local.sh --rate 0 --systems weft,weft-sealed    what a key costs
-#   scripts/bench-local.sh --rate 1000 --systems weft,weft-acked  until all have confirmed
+#   scripts/bench-local.sh --rate 0 --systems weft,weft-sealed    cost of encryption
+#   scripts/bench-local.sh --rate 1000 --systems weft,weft-acked  acknowledgement latency
 #   scripts/bench-local.sh --rate 100 --peers 2 --systems weft,weft-watched
-#                                                  what 10,000 watchers on a receiver add to its latency
-#   scripts/bench-local.sh --network 250us         between hosts that are so far apart, as root
+#                                                  latency added by 10,000 watchers
+#   scripts/bench-local.sh --network 250us         simulated one-way delay (requires root)
 #   scripts/bench-local.sh --systems weft-regions,nats-regions --network 40ms --loss 1
-#                                                  from one region to another, so far away, as root
-#   scripts/bench-local.sh idle                    what an idle mesh costs
-#   scripts/bench-local.sh held                    values that the mesh holds: written, copied, read
-#   scripts/bench-local.sh regions                 two regions: catching up, takeovers, copies of values
+#                                                  delay and loss between regions (requires root)
+#   scripts/bench-local.sh idle                    traffic and CPU usage of an idle mesh
+#   scripts/bench-local.sh replicated              replicated values: writes, joining, reads
+#   scripts/bench-local.sh regions                 two regions: catch-up, failover, replication
 #
-# Flags go to weft-bench (--help lists them). Results are on stdout, all else on stderr. NATS and
-# Redis take part if nats-server and redis-server are installed; they are started on free loopback
-# ports of their own and ended afterwards. With --network each process, servers too, has a network
-# namespace of its own instead, and each packet is held back on its way between two of them.
-# Nothing is installed. Needs Linux and cargo.
-# Exit codes: 0 nothing lost, 1 something was lost, 2 wrong flags, 4 it could not be measured.
+# Flags are passed to weft-bench; see --help. Results go to stdout, everything else to stderr.
+# NATS and Redis are included if nats-server and redis-server are installed. They are started on
+# free loopback ports and stopped afterwards. With --network, each process (including servers) runs
+# in its own network namespace instead, and packets between them are delayed.
+# Requires Linux and cargo. Installs nothing.
+# Exit codes: 0 success, 1 records were lost, 2 invalid arguments, 4 the benchmark failed to run.
 set -euo pipefail
 
 say() { printf 'bench-local: %s\n' "$*" >&2; }
@@ -38,15 +38,15 @@ if ! command -v cargo >/dev/null; then
   say "cargo is not installed (https://rustup.rs)"
   exit 4
 fi
-# Debian puts servers where not every user's PATH leads.
+# Debian installs the servers in sbin, which is not on every user's PATH.
 PATH="$PATH:/usr/sbin:/usr/local/sbin"
 for server in nats-server redis-server; do
-  command -v "$server" >/dev/null || say "$server is not installed, so it is left out (apt-get install $server)"
+  command -v "$server" >/dev/null || say "skipping $server: not installed (apt-get install $server)"
 done
 
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
 case "${1-}" in
-  cluster | held | regions | idle | help) ;;
+  cluster | replicated | held | regions | idle | help) ;;
   *) set -- cluster "$@" ;;
 esac
 exec cargo run --release --manifest-path "$root/Cargo.toml" --package weft-bench -- "$@"

@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Measures regions: every figure of docs/regions.md, beside NATS joined by its own gateways where that can do the same.
+# Runs the region benchmarks of docs/benchmarks.md, compared with NATS gateways where applicable.
 #
-#   scripts/bench-regions.sh               all parts, in some twenty minutes
-#   scripts/bench-regions.sh near faults   these parts
+#   scripts/bench-regions.sh               all scenarios (about twenty minutes)
+#   scripts/bench-regions.sh near faults   only the named scenarios
 #
-#   near    from region to region without delay, and within one
-#   far     80 ms there and back, and 1 % of the packets lost
-#   bytes   on the link for each record, from ten writers and from a hundred
-#   narrow  a link of 20 Mbit/s
-#   idle    what a gateway costs that has nothing to carry
-#   faults  catching up, killed gateways and hubs, the horizon
+#   near    delivery within a region and between regions, without network delay
+#   far     80 ms round-trip time and 1 % packet loss
+#   bytes   link bytes per record, with 10 and with 100 publishers
+#   narrow  a link limited to 20 Mbit/s
+#   idle    overhead of a gateway that forwards nothing
+#   faults  catch-up, gateway and hub failover, horizon lag
 #
-# far, bytes and narrow make network namespaces, and need root. Exit codes are those of bench-local.sh.
+# far, bytes and narrow create network namespaces and require root. Exit codes: see bench-local.sh.
 set -euo pipefail
 
 bench() { "$(dirname -- "${BASH_SOURCE[0]}")/bench-local.sh" "$@"; }
@@ -30,6 +30,6 @@ for part; do
     idle) bench --systems weft,weft-gateway --rate 1000,0 --seconds 3 ;;
     faults) bench regions ;;
     -h | --help) sed -n '2,14s/^# \{0,1\}//p' "$0" ;;
-    *) echo "bench-regions: there is no part $part; see --help" >&2; exit 2 ;;
+    *) echo "bench-regions: unknown scenario '$part'; see --help" >&2; exit 2 ;;
   esac
 done

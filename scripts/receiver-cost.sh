@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# Counts the instructions that one lone record costs the peer that receives it, and holds them to a limit.
+# Counts the instructions a peer executes to receive one unbatched record, and enforces a limit.
 #
-#   scripts/receiver-cost.sh              says the count
-#   scripts/receiver-cost.sh --profile    and where they go, function by function
+#   scripts/receiver-cost.sh              print the count
+#   scripts/receiver-cost.sh --profile    also print a per-function profile
 #
-# valgrind's callgrind counts the receiver's turns in a run of weft-sim that is the same each time: a
-# record a millisecond, each in a packet of its own, about a key that the receiver has cached. The count
-# has all that the peer does in a turn: open, check, log, let the oldest record go, apply, and see to what
-# is due meanwhile. It does not have what surrounds the peer in a process: system calls, clocks, watchers.
+# Runs a deterministic weft-sim scenario under valgrind's callgrind: one record per millisecond,
+# each in its own packet, for a key that the receiver has cached. The count covers all of the
+# receiver's protocol work: opening and validating the packet, appending to the record log, evicting
+# the oldest record, applying, and running due timers. It excludes system calls, clocks and watchers.
 #
-# Exit code: 0 within the limit, 1 above it, 2 on a wrong argument or a missing tool.
+# Exit codes: 0 within the limit, 1 above the limit, 2 invalid argument or missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# A tenth above what was counted when this was set: another processor has the C library choose other
-# functions, and another compiler makes other code.
+# 10 % above the count when the limit was set: the C library selects different routines on other
+# processors, and other compiler versions generate different code.
 limit=8200
 records=10000
 
@@ -24,7 +24,7 @@ case "${1-}" in
   --profile) profile=yes ;;
   *) sed -n '2,6s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
-command -v valgrind > /dev/null || { echo "missing: valgrind; apt-get install valgrind" >&2; exit 2; }
+command -v valgrind > /dev/null || { echo "valgrind is not installed (apt-get install valgrind)" >&2; exit 2; }
 
 cargo build --release --locked --quiet --package weft-sim
 out=$(mktemp -d)
@@ -36,6 +36,6 @@ each=$((counted / records))
 if [ "$profile" = yes ]; then
   callgrind_annotate --inclusive=yes "$out/profile"
 fi
-echo "a lone record costs its receiver $each instructions (at most $limit)"
-# None at all says that the function was not found.
+echo "receiving one unbatched record takes $each instructions (limit: $limit)"
+# A count of zero means that callgrind did not find the function.
 [ "$each" -gt 0 ] && [ "$each" -le "$limit" ]

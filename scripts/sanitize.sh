@@ -1,21 +1,21 @@
 #!/usr/bin/env bash
-# Runs the tests of the caches, the only code of Weft's own that manages memory, under
-# AddressSanitizer: unit tests on real threads, and the drawn orders of tests/interleave.
+# Runs the cache tests under AddressSanitizer: the multi-threaded unit tests and the randomised
+# interleavings of tests/interleave. The cache is the only Weft code that manages memory manually.
 #
 #   scripts/sanitize.sh
 #
-# Needs Linux on x86-64 or AArch64 and whatever toolchain builds Weft; takes some minutes, most of
-# them to build.
-# Exit code: 0 when all passed, 1 or cargo's own when something failed.
+# Requires Linux on x86-64 or AArch64 and any toolchain that builds Weft. Takes several minutes,
+# mostly to build.
+# Exit codes: 0 if all tests pass, otherwise 1 or cargo's exit code.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The sanitizer comes with every toolchain but is not a stable option.
+# The sanitizer ships with every toolchain, but its flag is unstable.
 export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address ${RUSTFLAGS:-}"
-# Threads' slots are never given back, on purpose.
+# Per-thread slots are leaked deliberately.
 export ASAN_OPTIONS="detect_leaks=0:${ASAN_OPTIONS:-}"
 target=$(rustc -vV | sed -n 's/^host: //p')
-# A target of its own, so that build scripts and macros are built without it.
+# An explicit target keeps the sanitizer out of build scripts and procedural macros.
 run() { cargo test --locked --target "$target" "$@"; }
 run --package weft-cache --lib
 run --package weft-mesh --lib -- coherence::

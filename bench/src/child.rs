@@ -1,8 +1,8 @@
-//! One process of a run: a publisher, a receiver or an idle member.
+//! A benchmark child process: a publisher, a receiver or an idle member.
 //!
-//! In: a [`Task`], then orders on stdin. Out: events on stdout and a journal in the run's
-//! directory. It judges nothing: the coordinator compares. What is the same for all systems is
-//! here (keys, clocks, journals); what differs is behind [`system`]'s traits.
+//! It runs a [`Task`], reads commands from stdin, reports events on stdout and writes a journal to
+//! the run's directory. The coordinator verifies the results. Keys, clocks and journals are common
+//! to all systems; system-specific code is behind the traits in [`system`].
 
 use std::io::{self, BufRead, Write};
 use std::process;
@@ -65,7 +65,7 @@ fn listen() -> Channel<Order> {
 }
 
 fn wait_for(orders: &Channel<Order>, wanted: Order) -> anyhow::Result<()> {
-    while orders.recv().context("no more orders")? != wanted {}
+    while orders.recv().context("the coordinator closed the command pipe")? != wanted {}
     Ok(())
 }
 
@@ -86,7 +86,7 @@ fn publish(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
     let keys = keys::generate(task.seed, task.records);
     let mut publisher = system::publisher(task, &keys)?;
     let share = task.first..task.first + task.count;
-    let share = keys.get(share).context("no such share of keys")?.to_vec();
+    let share = keys.get(share).context("the assigned key range is out of bounds")?.to_vec();
     let calls = Arc::new(Calls::new(share.len()));
     say(&Event::Ready);
     wait_for(orders, Order::Go)?;
@@ -214,7 +214,7 @@ fn receive(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
     let wire = Some(wire()?.since(before));
     stop.now();
     let Ok(outcome) = worker.join() else { bail!("the receiving thread panicked") };
-    let (applied, left) = outcome.map_err(|error| anyhow!("receiving: {error:#}"))?;
+    let (applied, left) = outcome.map_err(|error| anyhow!("receiver failed: {error:#}"))?;
     journal::save(&task.journal, applied.entries())?;
     say(&Event::Report(ChildReport { wire, left, publish_ns: None }));
     Ok(())

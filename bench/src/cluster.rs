@@ -1,8 +1,8 @@
-//! One measured run: N processes, K keys, one system, exact comparison.
+//! One verified run of one system with N processes and K keys.
 //!
-//! In: a [`RunSpec`]. Out: [`Figures`] and the latency histogram. The order of events: server,
-//! children, all ready; receivers note their counters; publishers publish; all complete, or time
-//! is up; a moment of quiet, so that duplicates show; journals, comparison.
+//! A [`RunSpec`] produces [`Figures`] and a latency histogram. The run starts the server and the
+//! children, waits until they are ready, samples the receivers' counters and starts publishing.
+//! After completion or a timeout it waits briefly to catch duplicates, then compares the journals.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -112,7 +112,11 @@ pub(crate) fn run(
     })?;
     let cpu_seconds = nanos_to_seconds(cpu_nanos(&pids).saturating_sub(cpu_before));
     if !published {
-        eprintln!("\n{} is not complete after {} s", system.name(), spec.timeout.as_secs());
+        eprintln!(
+            "\n{} did not deliver all records within {} s",
+            system.name(),
+            spec.timeout.as_secs()
+        );
     }
     thread::sleep(SETTLE);
     let link_bytes = network.filter(|_| system.has_regions()).map(Network::take_link_bytes);
@@ -194,7 +198,8 @@ fn assess(
     let of = |role: Role| tasks.iter().zip(reports).filter(move |(task, _)| task.role == role);
     let mut published: Vec<Entry> = Vec::with_capacity(spec.records);
     for (task, _) in of(Role::Publisher) {
-        published.extend(journal::load(&task.journal).context("reading a publisher's journal")?);
+        published
+            .extend(journal::load(&task.journal).context("cannot read a publisher's journal")?);
     }
     let first = published.iter().map(|entry| entry.at).min().unwrap_or_default();
     published.sort_unstable();
@@ -205,7 +210,8 @@ fn assess(
     let mut wire = Some(Wire::default());
     let mut receivers = 0;
     for (task, report) in of(Role::Receiver) {
-        let mut applied = journal::load(&task.journal).context("reading a receiver's journal")?;
+        let mut applied =
+            journal::load(&task.journal).context("cannot read a receiver's journal")?;
         let difference = journal::compare(&published, &mut applied, &mut latency_ns);
         figures.lost += difference.lost;
         figures.duplicates += difference.duplicates;
@@ -224,7 +230,7 @@ fn assess(
     figures.unpublished = (spec.records - published.len()) as u64;
     // A key that was applied and is still there was never removed: the run would be void.
     if figures.left_in_caches > figures.lost + figures.unpublished * receivers {
-        bail!("keys were reported as applied and are still cached");
+        bail!("a receiver still caches keys that it reported as invalidated");
     }
     figures.seconds = nanos_to_seconds(last - first);
     figures.derive_rates(wire, receivers);

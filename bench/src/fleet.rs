@@ -1,8 +1,8 @@
-//! The child processes of a run, from the coordinator's side.
+//! The coordinator's management of child processes.
 //!
-//! In: tasks and orders. Out: events, one channel for all children. Whatever happens, no child is
-//! left: each one ends when its stdin closes, is killed when its handle is dropped, and is killed
-//! by the kernel when the coordinator's thread is gone.
+//! It sends tasks and commands, and merges the children's events into one channel. No child
+//! outlives the run: each exits when its stdin closes, is killed when its handle is dropped, and is
+//! killed by the kernel when the coordinator's thread exits.
 
 use std::env;
 use std::io::{BufRead, BufReader, Write};
@@ -46,7 +46,7 @@ impl Process {
         }
         let child = command
             .spawn()
-            .with_context(|| format!("starting {}", command.get_program().to_string_lossy()))?;
+            .with_context(|| format!("cannot start {}", command.get_program().to_string_lossy()))?;
         Ok(Self { child })
     }
 
@@ -62,7 +62,7 @@ impl Process {
     /// When they were taken before.
     pub(crate) fn take_pipes(&mut self) -> anyhow::Result<(ChildStdin, ChildStdout)> {
         let pipes = self.child.stdin.take().zip(self.child.stdout.take());
-        pipes.context("a child without pipes")
+        pipes.context("the child process has no stdin or stdout pipe")
     }
 
     /// Whether it has ended by itself.
@@ -83,7 +83,8 @@ impl Drop for Process {
 /// # Errors
 /// When the system does not know where this program is.
 pub(crate) fn own_command(arguments: &[&str]) -> anyhow::Result<Command> {
-    let mut command = Command::new(env::current_exe().context("finding this program")?);
+    let mut command =
+        Command::new(env::current_exe().context("cannot locate the current executable")?);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
     Ok(command)
 }
@@ -133,7 +134,7 @@ impl Fleet {
     pub(crate) fn tell(&mut self, role: Role, order: Order) -> anyhow::Result<()> {
         let listening = self.peers.iter_mut().filter(|peer| peer.role == role);
         for stdin in listening.filter_map(|peer| peer.stdin.as_mut()) {
-            writeln!(stdin, "{}", order.word()).context("a child has ended early")?;
+            writeln!(stdin, "{}", order.word()).context("a child process exited early")?;
         }
         Ok(())
     }
@@ -159,10 +160,10 @@ impl Fleet {
             }
             match self.events.recv_timeout(left.min(INTERRUPT_CHECK)) {
                 Ok((index, Event::Failed { message })) => bail!("process {index}: {message}"),
-                Ok((index, Event::Gone)) => bail!("process {index} has ended early"),
+                Ok((index, Event::Gone)) => bail!("process {index} exited early"),
                 Ok((index, event)) => missing -= usize::from(wanted(index, &event)),
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => bail!("all processes have ended early"),
+                Err(RecvTimeoutError::Disconnected) => bail!("all child processes exited early"),
             }
         }
         Ok(true)
@@ -184,7 +185,7 @@ impl Fleet {
             true
         })?;
         if !all {
-            bail!("not every process has reported within {} s", REPORT_TIMEOUT.as_secs());
+            bail!("not every process reported its results within {} s", REPORT_TIMEOUT.as_secs());
         }
         Ok(reports)
     }

@@ -1,9 +1,9 @@
-//! What the machine does with the least software in between: the yardstick beside the figures.
+//! Raw UDP baseline (`floor` in reports): the best this machine can do without a protocol, cache or
+//! journal.
 //!
-//! In: how many receivers. Out: the latency of a bare `sendmmsg` to as many blocking processes, on hosts
-//! of their own if there is a network, paced like the slowest run; and how many small packets one thread
-//! sends on loopback in a second while others drain them. No protocol, no cache, no journal: nothing can be
-//! faster here with UDP.
+//! It measures the latency of one `sendmmsg` to blocking receiver processes, paced like the slowest
+//! run and on separate simulated hosts with `--network`. It also measures how many small packets
+//! per second one thread can send on loopback while others drain them.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
@@ -106,7 +106,7 @@ fn start(mode: &str, host: Option<&Host>) -> anyhow::Result<Drain> {
     let mut output = BufReader::new(stdout);
     let mut line = String::new();
     output.read_line(&mut line)?;
-    let port = line.trim().parse().context("a receiver of the floor did not start")?;
+    let port = line.trim().parse().context("a raw UDP baseline receiver did not start")?;
     let address = SocketAddrV4::new(ip, port);
     Ok(Drain { address, output, _stdin: stdin, _process: process })
 }
@@ -152,7 +152,7 @@ fn fanout(
 /// A floor of which half was lost would be none.
 fn check_complete(latency: &Histogram<u64>, sent: u64) -> anyhow::Result<()> {
     if latency.len() < sent / 2 {
-        bail!("only {} of {sent} bare datagrams arrived", latency.len());
+        bail!("only {} of {sent} raw UDP baseline datagrams arrived", latency.len());
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! Values that the mesh holds: how fast they are written, copied and read, and what they take.
+//! `weft-bench replicated`: performance of replicated namespaces.
 //!
-//! In: how many values. Out: rates of writes beside those of invalidations in the same run, the rate at which a
-//! joiner copies them, what a read takes beside one of a cache, and the memory of an entry. All peers are threads of
-//! this process, on loopback; Redis has a process for each server.
+//! Measures write throughput against invalidation throughput, the rate at which a joining replica
+//! copies values, read latency against a cache read, and memory per entry. All peers are threads of
+//! this process on loopback; each Redis server is a separate process.
 
 use std::hint::black_box;
 use std::pin::pin;
@@ -22,16 +22,16 @@ use crate::machine;
 use crate::replicas;
 use crate::report::{self, Machine};
 
-/// What is measured.
+/// Options of the replicated namespace benchmark.
 #[derive(Debug, Parser)]
 pub(crate) struct Options {
-    /// Values.
+    /// Number of values to write.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     entries: u64,
-    /// Bytes of each.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=60_000))]
     bytes: u16,
-    /// A table, or JSON.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -82,7 +82,9 @@ async fn join(name: &str, seed: Option<&Mesh>) -> anyhow::Result<Mesh> {
     }
     let mesh = builder.start().await?;
     if seed.is_some() {
-        mesh.wait_for(|status| status.members_alive > 1).await.context("it has ended")?;
+        mesh.wait_for(|status| status.members_alive > 1)
+            .await
+            .context("the mesh shut down before the peer joined")?;
     }
     Ok(mesh)
 }
@@ -141,7 +143,7 @@ async fn write_p99<T>(
         tokio::select! {
             done = &mut done => break done,
             time = writes.join_next(), if !writes.is_empty() => {
-                let time: anyhow::Result<Duration> = time.context("one is under way")??;
+                let time: anyhow::Result<Duration> = time.context("no write is in flight")??;
                 times.record(u64::try_from(time?.as_micros())?)?;
             }
             due = ticks.tick() => for _ in 0..PACED_AT_ONCE {
@@ -161,7 +163,9 @@ async fn write_p99<T>(
 fn resident() -> anyhow::Result<f64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.split_whitespace().next()).context("no VmRSS")?;
+    let kib = line
+        .and_then(|line| line.split_whitespace().next())
+        .context("cannot read VmRSS from the process status")?;
     Ok(kib.parse::<f64>()? * 1024.0)
 }
 
@@ -211,7 +215,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     })
     .await?;
     if let Some(lacks) = copies.iter().find(|copy| copy.len() as u64 != entries) {
-        bail!("{} of {entries} values arrived", lacks.len());
+        bail!("a replica has only {} of {entries} values", lacks.len());
     }
     // Before any copy is dropped: its memory would be used again, or given back meanwhile.
     let own = f64::from(options.bytes) + size_of::<u64>() as f64;
@@ -230,7 +234,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     let copy = hold(&third).await?;
     let copied_per_second = entries as f64 / begin.elapsed().as_secs_f64();
     if copy.len() as u64 != entries {
-        bail!("{} of {entries} values were copied", copy.len());
+        bail!("the joining replica copied only {} of {entries} values", copy.len());
     }
     let value: Arc<[u8]> = vec![7; options.bytes.into()].into();
     for number in 0..HOT_KEYS {
@@ -281,15 +285,15 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let Figures { entries, value_bytes, machine, commit, .. } = &figures;
     let redis = figures.redis_writes_per_second.unwrap_or(f64::NAN);
     let figures = [
-        ("invalidations, applied by four others", figures.invalidations_per_second, "/s"),
-        ("writes, applied by four others", figures.writes_per_second, "/s"),
-        ("the same, Redis with four replicas", redis, "/s"),
-        ("copied by a joiner", figures.copied_per_second, "/s"),
-        ("99 % of 10,000 writes a second take", figures.write_p99_us, "us"),
-        ("while a joiner copies", figures.copying_write_p99_us, "us"),
-        ("a read", figures.read_ns, "ns"),
-        ("a read of a cache", figures.cache_read_ns, "ns"),
-        ("memory of an entry, beside key and value", figures.entry_bytes, "bytes"),
+        ("invalidations applied by 4 other peers", figures.invalidations_per_second, "/s"),
+        ("writes applied by 4 other replicas", figures.writes_per_second, "/s"),
+        ("Redis writes with 4 replicas", redis, "/s"),
+        ("values copied by a joining replica", figures.copied_per_second, "/s"),
+        ("write p99 at 10,000 writes/s", figures.write_p99_us, "us"),
+        ("write p99 while a replica joins", figures.copying_write_p99_us, "us"),
+        ("replicated read", figures.read_ns, "ns"),
+        ("cache read", figures.cache_read_ns, "ns"),
+        ("memory overhead per entry", figures.entry_bytes, "bytes"),
     ];
     let title = format!("{entries} values of {value_bytes} bytes");
     report::print(&title, &figures, machine, commit.as_deref());

@@ -1,7 +1,4 @@
-//! What a mesh costs that has nothing to do.
-//!
-//! In: how many members and for how long. Out: bytes sent per second and share of a core, per
-//! peer.
+//! `weft-bench idle`: per-peer network traffic and CPU usage of an idle mesh.
 
 use std::path::PathBuf;
 use std::thread;
@@ -110,10 +107,10 @@ impl Idle {
     #[must_use]
     pub(crate) fn table(&self) -> String {
         format!(
-            "idle mesh of {}, watched for {:.0} s, per peer:\n\
-             sent     {:>9.0} bytes/s  (most by one: {:.0})\n\
+            "idle mesh of {} peers, measured for {:.0} s, per peer:\n\
+             sent     {:>9.0} bytes/s  (highest peer: {:.0})\n\
              packets  {:>9.1} /s\n\
-             cpu      {:>9.3} %        (most by one: {:.3})\n",
+             cpu      {:>9.3} %        (highest peer: {:.3})\n",
             self.peers,
             self.seconds,
             self.bytes_per_second,

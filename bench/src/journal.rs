@@ -1,8 +1,8 @@
-//! What was published, what was applied, and what the difference is.
+//! Journals of published and applied records, and their comparison.
 //!
-//! In: (hash, time) pairs, one per record, written down by each process while it works and to a
-//! file afterwards. Out: exact counts of what is missing, doubled or unheard of, and the time each
-//! record took. Times are CLOCK_MONOTONIC, one clock for all processes of a machine.
+//! Each process collects one (hash, time) pair per record and writes them to a file after the run.
+//! Comparing the journals gives exact counts of missing, duplicate and unexpected records, and each
+//! record's latency. Times use CLOCK_MONOTONIC, which all processes on a machine share.
 
 use std::fs;
 use std::io;
@@ -42,7 +42,7 @@ pub(crate) fn load(path: &Path) -> io::Result<Vec<Entry>> {
     let bytes = fs::read(path)?;
     let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
     if !rest.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a journal was cut short"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the journal is truncated"));
     }
     Ok(entries
         .iter()

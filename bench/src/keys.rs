@@ -1,6 +1,7 @@
-//! The keys of a run: distinct, random, printable, the same in every process that knows the seed.
+//! Deterministic generation of distinct, random, printable keys.
 //!
-//! In: a seed and a number. Out: keys and their hashes. Nothing is kept on disk or sent around.
+//! Every process derives the same keys and hashes from the seed, so keys need not be stored or
+//! distributed.
 
 use weft_proto::id::{ClusterName, KeyHasher};
 

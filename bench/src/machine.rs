@@ -1,4 +1,4 @@
-//! Where and from what a figure was measured.
+//! The hardware, commit and command line recorded with each result.
 
 use std::process::{Command, Stdio};
 use std::{env, fs, thread};

@@ -1,8 +1,7 @@
-//! `weft-bench`: measures Weft and its peers on the same work, in the same run.
+//! `weft-bench`: compares Weft with other systems on identical workloads in the same run.
 //!
-//! In: flags. Out: a table or JSON on stdout, a plot if asked for, progress on stderr. Exit codes:
-//! 0 measured and nothing lost, 1 something was lost, 2 wrong flags, 4 it could not be measured,
-//! 130 interrupted.
+//! Results go to stdout as a table or JSON, and progress goes to stderr. Exit codes: 0 success, 1
+//! records were lost, 2 invalid arguments, 4 the benchmark failed to run, 130 interrupted.
 
 mod cache;
 mod child;
@@ -47,9 +46,9 @@ const EXIT_FAILED: u8 = 4;
 /// The user stopped it.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Measures Weft and its peers on the same work.
+/// Compare Weft with other systems on identical workloads.
 #[derive(Debug, Parser)]
-#[command(version, about)]
+#[command(version)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -57,23 +56,24 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Real processes on loopback invalidate distinct keys; exact comparison, latency, cost.
+    /// Measure invalidation throughput, latency and loss between processes.
     Cluster(Options),
-    /// Weft's cache beside other caches: speed, hit ratios, memory.
+    /// Compare the speed, hit ratio and memory use of Weft's cache with other caches.
     Cache(cache::Options),
-    /// Values that the mesh holds: writing, copying and reading them.
-    Held(held::Options),
-    /// Two regions: catching up, takeovers, and copies of values
+    /// Measure writes, initial synchronisation and reads of a replicated namespace.
+    #[command(alias = "held")]
+    Replicated(held::Options),
+    /// Measure catch-up, gateway failover and replication between two regions.
     Regions(regions::Options),
-    /// What a mesh costs that has nothing to do.
+    /// Measure the network traffic and CPU usage of an idle mesh.
     Idle {
-        /// Members.
+        /// Number of peers.
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
         peers: u16,
-        /// How long to watch.
+        /// Duration of the measurement, in seconds.
         #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
         seconds: u64,
-        /// A table, or JSON.
+        /// Output format.
         #[arg(long, value_enum, default_value_t)]
         output: Output,
     },
@@ -88,10 +88,10 @@ enum Command {
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// For people.
+    /// Human-readable tables.
     #[default]
     Table,
-    /// For machines: one object per line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -125,7 +125,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
             sys::catch_interrupts();
             suite::run(&options)
         }
-        Command::Held(options) => held::run(&options).map(|()| true),
+        Command::Replicated(options) => held::run(&options).map(|()| true),
         Command::Regions(options) => regions::run(&options).map(|()| true),
         Command::Idle { peers, seconds, output } => {
             sys::catch_interrupts();

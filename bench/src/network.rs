@@ -1,12 +1,10 @@
-//! A network between the processes of a run: each is on a host of its own, and a switch takes its time
-//! with every packet.
+//! Simulated network with a configurable one-way delay, used by `--network`.
 //!
-//! In: how many hosts, and how long a packet takes from any of them to any other. Out: places where
-//! processes start and sockets are made. A host is a network namespace whose only way out is a TUN device.
-//! One thread, the switch, reads what comes out of all of them, and puts it into its receiver's when it is
-//! due. Neither has a name or a file: the kernel removes them with the last process that holds them.
+//! Each process runs on its own host: a network namespace connected only through a TUN device. A
+//! switch thread reads packets from all devices and delivers each one after the delay. The
+//! namespaces and devices are anonymous, so the kernel removes them when their last user exits.
 //!
-//! The switch costs the machine some microseconds for each packet, so this is for paced runs.
+//! The switch costs a few microseconds of CPU per packet, so it suits rate-limited runs only.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -97,7 +95,7 @@ impl Network {
     /// When there are too many, this user may not, or iproute2 is missing.
     pub(crate) fn new(count: usize, delay: Duration, way: Way) -> anyhow::Result<Self> {
         if count > HOSTS_MAX {
-            bail!("a network has {HOSTS_MAX} hosts at most, not {count}");
+            bail!("--network supports at most {HOSTS_MAX} hosts, but this run needs {count}");
         }
         let built: Vec<(Host, File)> = (0..count).map(build_host).collect::<Result<_, _>>()?;
         let (hosts, links) = built.into_iter().unzip();
@@ -189,7 +187,7 @@ pub(crate) fn at<T: Send>(
 /// A thread that changes its network is of no other use.
 fn in_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let ended = thread::scope(|scope| scope.spawn(work).join());
-    ended.map_err(|_| io::Error::other("the thread panicked"))?
+    ended.map_err(|_| io::Error::other("the network namespace thread panicked"))?
 }
 
 /// A host, and the far end of its interface.
@@ -208,7 +206,9 @@ fn build_host(number: usize) -> anyhow::Result<(Host, File)> {
         ip_tool(&["link", "set", INTERFACE, "up"])?;
         Ok((Host { ip, namespace: File::open("/proc/thread-self/ns/net")? }, link))
     };
-    in_thread(build).context("building a host: --network needs root, /dev/net/tun and iproute2")
+    in_thread(build).context(
+        "cannot create a simulated host: --network requires root, /dev/net/tun and iproute2",
+    )
 }
 
 fn ip_tool(arguments: &[&str]) -> io::Result<()> {

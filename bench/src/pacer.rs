@@ -1,7 +1,7 @@
-//! When each record of a paced run is due.
+//! Send schedule of a rate-limited run.
 //!
-//! In: a rate and a start. Out: due times, computed from the start and never from the last wake-up,
-//! so that a late wake-up delays nothing after it. Sleeping is [`crate::sys`]'s work.
+//! Deadlines are computed from the start time, not from the previous wake-up, so a late wake-up
+//! does not delay later records. Sleeping is implemented in [`crate::sys`].
 
 use crate::sys;
 

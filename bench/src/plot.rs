@@ -1,7 +1,7 @@
-//! Latency distributions as one SVG: a panel per rate, a line per system.
+//! SVG plot of latency distributions, with one panel per rate and one line per system.
 //!
-//! In: histograms of nanoseconds. Out: text. Across: the share of records, stretched towards its
-//! end (50 %, 90 %, 99 %, ...), where systems differ. Up: latency, logarithmic.
+//! The x axis shows percentiles, stretched towards the tail (50 %, 90 %, 99 %, ...). The y axis
+//! shows latency on a logarithmic scale.
 
 use std::fmt::Write;
 

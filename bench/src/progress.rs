@@ -1,4 +1,4 @@
-//! A bar on stderr while a benchmark runs; nothing when stderr is not a terminal.
+//! Progress bar on stderr, shown only when stderr is a terminal.
 
 use std::io::{self, IsTerminal, Write};
 

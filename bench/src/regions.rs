@@ -1,8 +1,9 @@
-//! Two regions: how fast one catches up that took in nothing, what its own writers notice of that, how long a killed gateway is missed,
-//! and how fast values that the mesh holds are copied.
+//! `weft-bench regions`: catch-up, failover and replication between two regions.
 //!
-//! In: how many records. Out: these figures. Each region has two gateways and two peers, and all of them are threads of this process, on
-//! loopback; only gateways that are to be killed are processes.
+//! Measures how fast a region catches up after a pause, the effect on its own write latency, the
+//! outage after a gateway is killed, and the rate at which replicated values are copied. Each
+//! region has two gateways and two other peers. They are threads of this process on loopback,
+//! except that gateways to be killed are separate processes.
 
 pub(crate) mod kills;
 
@@ -23,16 +24,16 @@ use crate::Output;
 use crate::machine;
 use crate::report::{self, Machine};
 
-/// What is measured.
+/// Options of the regions benchmark.
 #[derive(Debug, Parser)]
 pub(crate) struct Options {
-    /// Records that a region is behind, and values that it copies.
+    /// Number of records to catch up on, and of replicated values to copy.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     entries: u64,
-    /// How often a gateway of each kind is killed.
+    /// Number of failover trials for each gateway role.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
     takeovers: u32,
-    /// A table, or JSON.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -95,7 +96,9 @@ impl Region {
             meshes.push(join(name, number, seed).await?);
         }
         for mesh in &meshes {
-            mesh.wait_for(|status| status.members_alive == PEERS).await.context("it has ended")?;
+            mesh.wait_for(|status| status.members_alive == PEERS)
+                .await
+                .context("the mesh shut down before all peers joined")?;
         }
         Ok(Self { name, meshes, gateways: Vec::new() })
     }
@@ -154,7 +157,7 @@ async fn horizon_p99(of: &Region, at: &Region) -> anyhow::Result<f64> {
     sleep(SETTLES).await;
     let (mut ages, began) = (Histogram::<u64>::new(3)?, Instant::now());
     while began.elapsed() < CALM {
-        let age = horizon.age().context("nothing is known of the other region")?;
+        let age = horizon.age().context("the other region has no horizon yet")?;
         ages.record(u64::try_from(age.as_millis())?)?;
         sleep(PACED_EVERY).await;
     }
@@ -189,7 +192,7 @@ async fn copy_rate(from: &Region, to: &mut Region, entries: u64) -> anyhow::Resu
     while there.iter().any(|held| held.len() as u64 != entries) {
         if began.elapsed() > PATIENCE {
             let lengths: Vec<_> = there.iter().map(Replicated::len).collect();
-            bail!("{lengths:?} of {entries} values arrived");
+            bail!("the replicas have {lengths:?} values, expected {entries} each");
         }
         sleep(Duration::from_millis(10)).await;
     }
@@ -263,17 +266,21 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let Figures { importing_killed: importing, serving_killed: serving, hub_killed: hub, .. } =
         &figures;
     let figures = [
-        ("caught up after a pause", figures.caught_up_per_second, "/s"),
-        ("99 % of acknowledged writes take", figures.write_p99_us, "us"),
-        ("while their region catches up", figures.catching_up_write_p99_us, "us"),
-        ("99 % of the time the other is behind by", figures.horizon_p99_ms, "ms"),
-        ("importing gateway killed: a gap of", importing.median_ms, "ms"),
-        ("at worst", importing.worst_ms, "ms"),
-        ("serving gateway killed: a gap of", serving.median_ms, "ms"),
-        ("at worst", serving.worst_ms, "ms"),
-        ("hub killed: a gap of", hub.median_ms, "ms"),
-        ("at worst", hub.worst_ms, "ms"),
-        ("kills with a flush", f64::from(importing.flushes + serving.flushes + hub.flushes), ""),
+        ("catch-up rate after a pause", figures.caught_up_per_second, "/s"),
+        ("acknowledged write p99", figures.write_p99_us, "us"),
+        ("acknowledged write p99 during catch-up", figures.catching_up_write_p99_us, "us"),
+        ("remote region's horizon lag p99", figures.horizon_p99_ms, "ms"),
+        ("importing gateway killed: median outage", importing.median_ms, "ms"),
+        ("  longest outage", importing.worst_ms, "ms"),
+        ("exporting gateway killed: median outage", serving.median_ms, "ms"),
+        ("  longest outage", serving.worst_ms, "ms"),
+        ("hub killed: median outage", hub.median_ms, "ms"),
+        ("  longest outage", hub.worst_ms, "ms"),
+        (
+            "failovers that caused a flush",
+            f64::from(importing.flushes + serving.flushes + hub.flushes),
+            "",
+        ),
         ("values copied into a region", figures.copied_per_second, "/s"),
     ];
     let title = format!("{entries} records and values, two regions of {PEERS} peers");

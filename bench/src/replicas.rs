@@ -1,4 +1,4 @@
-//! Values in Redis with replicas, written as fast as it takes them.
+//! Maximum write throughput of Redis with replicas, for comparison with replicated namespaces.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -32,7 +32,7 @@ impl Client {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
         if line.is_empty() || line.starts_with('-') {
-            bail!("Redis says {line:?}");
+            bail!("unexpected Redis response: {line:?}");
         }
         Ok(line.trim_end().to_owned())
     }
@@ -69,7 +69,7 @@ pub(crate) fn writes_per_second(
     let directory = tempfile::tempdir()?;
     let start = || {
         let mut server = Server::start(System::Redis, directory.path(), &[])?;
-        server.pop().context("Redis has a server")
+        server.pop().context("no Redis server was started")
     };
     let first = start()?;
     let others = (0..replicas).map(|_| start()).collect::<anyhow::Result<Vec<_>>>()?;

@@ -1,7 +1,7 @@
-//! What comes out: the figures as JSON for machines and as a table for people.
+//! Cluster benchmark results, rendered as JSON or as a table.
 //!
-//! In: figures of single runs. Out: medians over rounds, one JSON object per rate. The names of
-//! the JSON fields are an interface; a test holds them.
+//! Results are medians over rounds, with one JSON object per rate. The JSON field names are a
+//! stable interface, pinned by a test.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -357,20 +357,23 @@ impl Report {
         }
         if let Some(share) = self.sealed_share {
             let percent = 100.0 * share;
-            writeln!(text, "weft-sealed has {percent:.1} % of weft's records/s, round by round")
-                .ok();
+            writeln!(
+                text,
+                "weft-sealed reaches {percent:.1} % of weft's records/s (paired rounds)"
+            )
+            .ok();
         }
         if let Some(share) = self.acked_share {
             writeln!(
                 text,
-                "weft-acked publishes in {share} times the p50 of weft, until all have confirmed"
+                "weft-acked: acknowledgement by all receivers takes {share} times weft's p50 latency"
             )
             .ok();
         }
         let floor = &self.floor;
         writeln!(
             text,
-            "floor       fan-out p50 {} us, p99 {} us; {} packets/s with sendmmsg, {} with offload",
+            "floor       raw UDP fan-out p50 {} us, p99 {} us; {} packets/s with sendmmsg, {} with offload",
             floor.fanout_us.p50,
             floor.fanout_us.p99,
             thousands(floor.sendmmsg_packets_per_second),
@@ -380,7 +383,7 @@ impl Report {
         if let Some(network) = &self.network {
             writeln!(
                 text,
-                "network     {} us from host to host; late by p50 {} us, p99 {} us",
+                "network     {} us one-way delay; extra switch delay p50 {} us, p99 {} us",
                 network.delay_us, network.late_us.p50, network.late_us.p99,
             )
             .ok();
@@ -390,7 +393,7 @@ impl Report {
 }
 
 const TABLE_HEAD: &str = "system        records/s    p50 us    p99 us  p99.9 us    max us  B/record  \
-                          packets/record  cpu us/record  publish ns p50/p99    lost  doubled";
+                          packets/record  cpu us/record  publish ns p50/p99    lost  duplicates";
 
 fn row(text: &mut String, name: &str, figures: &Figures) {
     let latency = &figures.latency_us;
@@ -403,7 +406,7 @@ fn row(text: &mut String, name: &str, figures: &Figures) {
     );
     writeln!(
         text,
-        "{name:<12}{:>11}{:>10.1}{:>10.1}{:>10.1}{:>10.0}{:>10}{:>16}{:>15.2}{publish:>20}{:>8}{:>9}",
+        "{name:<12}{:>11}{:>10.1}{:>10.1}{:>10.1}{:>10.0}{:>10}{:>16}{:>15.2}{publish:>20}{:>8}{:>12}",
         thousands(figures.records_per_second),
         latency.p50,
         latency.p99,
@@ -417,13 +420,13 @@ fn row(text: &mut String, name: &str, figures: &Figures) {
     )
     .ok();
     if let Some(bytes) = figures.link_bytes_per_record {
-        writeln!(text, "       {bytes:.2} bytes a record between the regions").ok();
+        writeln!(text, "       {bytes:.2} bytes per record between regions").ok();
     }
     if figures.unpublished > 0 {
-        writeln!(text, "       not complete: {} keys not published", figures.unpublished).ok();
+        writeln!(text, "       incomplete: {} keys were not published", figures.unpublished).ok();
     }
     for Lacking { receiver, records } in &figures.lacking {
-        writeln!(text, "       not complete: process {receiver} lacks {records} records").ok();
+        writeln!(text, "       incomplete: process {receiver} is missing {records} records").ok();
     }
 }
 

@@ -1,7 +1,7 @@
-//! The servers that our peers need: found, started on a free loopback port, ended.
+//! Locates, starts and stops the NATS and Redis servers used for comparison.
 //!
-//! In: a system and a directory for its files. Out: an address. Nothing is kept on disk by them,
-//! and none of their limits on slow readers is left on: a benchmark's reader is slow on purpose.
+//! Servers listen on a free port and run without persistence. Their slow-consumer limits are
+//! lifted, because a full-speed run deliberately outpaces its receivers.
 
 use std::fs;
 use std::io::Write as _;
@@ -64,7 +64,7 @@ impl Server {
             let deadline = Instant::now() + START_TIMEOUT;
             while network::at(place.host, || TcpStream::connect(place.clients)).is_err() {
                 if process.has_ended() || Instant::now() > deadline {
-                    bail!("{name} does not listen on {}", place.clients);
+                    bail!("{name} did not start listening on {}", place.clients);
                 }
                 thread::sleep(START_CHECK);
             }
@@ -134,7 +134,7 @@ fn wait_until_joined(place: &Place<'_>) -> anyhow::Result<()> {
         }
         thread::sleep(START_CHECK);
     }
-    bail!("the servers are not joined")
+    bail!("the NATS gateways did not connect to each other")
 }
 
 /// Why a system can't be measured here; `None` when it can.

@@ -1,7 +1,7 @@
-//! The whole benchmark: every rate, every round, every system in turn.
+//! `weft-bench cluster`: runs every system at every rate for several rounds.
 //!
-//! In: the flags of `cluster`. Out: one [`Report`] per rate, printed as soon as it is there, and a
-//! plot. Systems alternate within a round, so that a machine that slows down slows all of them.
+//! Prints one [`Report`] per rate as soon as it is complete, and optionally writes a plot. Systems
+//! are interleaved within each round, so changes in machine load affect all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,61 +35,59 @@ const ROUNDS_DEFAULT: usize = 5;
 /// Time for each half of the floor, once a round.
 const FLOOR_TIME: Duration = Duration::from_secs(1);
 
-/// What to measure.
+/// Options of the cluster benchmark.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Processes in all; those that don't publish receive.
+    /// Total number of processes, including publishers. The others are receivers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(2..))]
     peers: u16,
-    /// How many of them publish.
+    /// Number of publishing processes.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     publishers: u16,
-    /// Records per second, several with commas; 0 for full speed. With --network only 1,000 unless
-    /// given: at more the network itself would be measured.
+    /// Comma-separated rates in records per second; 0 means full speed. With --network the default
+    /// is 1000, because higher rates would measure the simulated network itself.
     #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000, 0],
           default_value_if("network", ArgPredicate::IsPresent, "1000"))]
     rate: Vec<u64>,
-    /// Put each process, servers too, on a host of its own, and have a packet take this long from one
-    /// to another, such as 250us or 2ms. Needs root.
+    /// Run each process, including servers, on its own simulated host with this one-way delay, such
+    /// as 250us or 2ms. Requires root.
     #[arg(long, value_name = "TIME", value_parser = delay)]
     network: Option<Duration>,
-    /// Percent of the packets between two regions that are lost.
+    /// Packet loss between regions, in percent.
     #[arg(long, value_name = "PERCENT", default_value_t = 0.0, requires = "network")]
     loss: f64,
-    /// Megabits a second that get from one region to another [default: all].
+    /// Bandwidth between regions, in Mbit/s [default: unlimited].
     #[arg(long, value_name = "MBIT", requires = "network", value_parser = clap::value_parser!(u32).range(1..))]
     bandwidth: Option<u32>,
-    /// Distinct keys at full speed; at a pace too unless --seconds is given [default: 1000000, or
-    /// --seconds at a pace].
+    /// Number of records per run, each with a distinct key. Also applies to rate-limited runs
+    /// unless --seconds is given [default: 1000000 at full speed, otherwise rate times --seconds].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     records: Option<u32>,
-    /// How long a paced run lasts [default: 5].
+    /// Duration of a rate-limited run, in seconds [default: 5].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
-    /// Runs of each system at each rate; figures are medians [default: 5].
+    /// Number of runs per system and rate; results are medians [default: 5].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
-    /// What to measure; weft-sealed is weft with a key, weft-acked waits after each record until all have
-    /// applied it, and weft-watched has 10,000 watchers of single keys on the last receiver: with --peers 2
-    /// on the only one. In weft-gateway the last receiver is a gateway with nothing to carry. In weft-regions
-    /// and nats-regions publishers are in one region and receivers in another: with --network packets take
-    /// their time, and get lost, only between these. In turns, in the order of the help
-    /// [default: weft, nats, redis].
+    /// Comma-separated systems to measure.
+    ///
+    /// Each round runs the selected systems in the order listed below. For weft-regions and
+    /// nats-regions, --network delays and drops only the packets between the regions.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [System::Weft, System::Nats, System::Redis])]
     systems: Vec<System>,
-    /// Decides the keys.
+    /// Random seed for the keys.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// A table, or JSON.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
-    /// Write the latency distributions here, as SVG.
+    /// Write an SVG plot of the latency distributions to this file.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
-    /// One round, fewer records.
+    /// Run one round with fewer records.
     #[arg(long)]
     quick: bool,
-    /// Seconds after which a run counts what is missing as lost.
+    /// Time limit per run, in seconds. Records still missing after it count as lost.
     #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..))]
     timeout: u64,
 }
@@ -131,7 +129,7 @@ fn delay(text: &str) -> Result<Duration, String> {
     let micros = match unit {
         "us" => 1,
         "ms" => 1_000,
-        _ => return Err("a time has a unit: 250us, 2ms".to_owned()),
+        _ => return Err("expected a duration in us or ms, such as 250us or 2ms".to_owned()),
     };
     let count: u32 = digits.parse().map_err(|_| format!("{digits:?} is not a number"))?;
     Ok(Duration::from_micros(u64::from(count) * micros))
@@ -150,7 +148,7 @@ struct Rounds {
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     anyhow::ensure!(
         options.publishers < options.peers,
-        "--publishers must leave at least one of --peers to receive"
+        "--publishers must be less than --peers, so that at least one process receives"
     );
     let systems: BTreeSet<System> = options.systems.iter().copied().collect();
     let skipped: BTreeMap<System, String> =
@@ -198,7 +196,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     }
     if let Some(path) = &options.plot {
         fs::write(path, plot::svg(&panels))
-            .with_context(|| format!("writing {}", path.display()))?;
+            .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(whole)
 }
@@ -215,7 +213,7 @@ fn panel(rate: u64, rounds: BTreeMap<System, Rounds>) -> Panel {
             latency_ns: rounds.latency_ns,
         })
         .collect();
-    Panel { title: format!("publish to application, {}", title(rate)), lines }
+    Panel { title: format!("publish-to-apply latency, {}", title(rate)), lines }
 }
 
 fn summary(

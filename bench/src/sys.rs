@@ -1,7 +1,6 @@
-//! The operating system's calls that the standard library has no words for. Linux only.
+//! Wrappers for Linux system calls that the standard library does not expose.
 //!
-//! In and out: plain numbers, sockets and buffers. All the unsafe code of this package is here,
-//! but for the allocator that counts.
+//! This module contains all of the package's unsafe code except the counting allocator.
 
 use std::fs::File;
 use std::io;
@@ -243,7 +242,10 @@ pub(crate) fn tcp_volume(socket: BorrowedFd<'_>) -> io::Result<TcpVolume> {
         return Err(io::Error::last_os_error());
     }
     if (length as usize) < size {
-        return Err(io::Error::new(io::ErrorKind::Unsupported, "the kernel counts no segments"));
+        return Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "the kernel does not report TCP segment counts",
+        ));
     }
     Ok(TcpVolume {
         bytes_in: info.bytes_received,

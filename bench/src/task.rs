@@ -1,8 +1,7 @@
-//! What the coordinator and its child processes say to each other.
+//! Protocol between the coordinator and its child processes.
 //!
-//! A child gets its [`Task`] as one JSON argument, then [`Order`]s as lines on stdin; it answers
-//! with [`Event`]s as JSON lines on stdout. The end of stdin means that the coordinator is gone:
-//! the child exits at once.
+//! A child receives its [`Task`] as one JSON argument and [`Order`]s as lines on stdin. It reports
+//! [`Event`]s as JSON lines on stdout, and exits immediately when stdin closes.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,31 +15,31 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum System {
-    /// Weft: a mesh of equals, no server, in the clear.
+    /// Weft without encryption.
     Weft,
-    /// The same with a key: every packet is sealed.
+    /// Weft with a mesh key: every packet is encrypted.
     #[value(name = "weft-sealed")]
     #[serde(rename = "weft-sealed")]
     WeftSealed,
-    /// Weft, whose publisher waits until every receiver has applied its record.
+    /// Weft, waiting after each record until every receiver has acknowledged it.
     #[value(name = "weft-acked")]
     #[serde(rename = "weft-acked")]
     WeftAcked,
-    /// Weft, with 10,000 watchers of single keys on the last receiver.
+    /// Weft with 10,000 single-key watchers on the last receiver (the only one with --peers 2).
     #[value(name = "weft-watched")]
     #[serde(rename = "weft-watched")]
     WeftWatched,
-    /// Weft, with a gateway on the last receiver that has nothing to carry.
+    /// Weft with an idle gateway on the last receiver.
     #[value(name = "weft-gateway")]
     #[serde(rename = "weft-gateway")]
     WeftGateway,
-    /// Weft, whose publishers are in one region and whose receivers in another, with a gateway in each.
+    /// Weft with publishers in one region, receivers in another, and a gateway in each.
     #[value(name = "weft-regions")]
     #[serde(rename = "weft-regions")]
     WeftRegions,
     /// NATS core publish and subscribe.
     Nats,
-    /// The same with two servers that are joined as NATS' gateways: publishers have one, receivers the other.
+    /// Two NATS servers linked by NATS gateways: one for publishers, one for receivers.
     #[value(name = "nats-regions")]
     #[serde(rename = "nats-regions")]
     NatsRegions,

@@ -1,8 +1,8 @@
-//! Memory per entry beyond key and value.
+//! Per-entry memory overhead.
 //!
-//! In: how many entries. Out: for each contender the bytes that filling it took from the system,
-//! per entry that is there, less the 8 of the key and the 8 of the value. The capacity is 5 % above
-//! the number of entries. What a contender takes before its first entry counts.
+//! Fills each contender with 8-byte keys and 8-byte values, divides the allocated bytes by the
+//! number of resident entries, and subtracts the key and value. Capacity is 5 % above the entry
+//! count. Memory allocated before the first insert is included.
 
 use anyhow::{bail, ensure};
 use serde::Serialize;
@@ -54,10 +54,10 @@ pub(crate) fn measure(
         let resident = cache.resident(&keys);
         let bytes = count.bytes() as f64;
         drop(count);
-        ensure!(resident > 0, "{} holds nothing", entrant.name);
+        ensure!(resident > 0, "{} has no entries after being filled", entrant.name);
         ensure!(
             entrant.kind != Kind::Ours || resident * 10 >= entries * 9,
-            "weft holds only {resident} of {entries} entries that fit"
+            "weft kept only {resident} of {entries} entries, although all fit its capacity"
         );
         let bytes = bytes / resident as f64 - PAYLOAD_BYTES;
         weighed.push(Weighed { name: entrant.name, bytes, resident });

@@ -1,8 +1,8 @@
-//! The allocator of this program: the system's, which can count.
+//! Global allocator that wraps the system allocator and can count allocated bytes.
 //!
-//! Counting is off but while memory is measured, so that it costs an allocation one look at a flag.
-//! What is counted is what the system gave to one thread, its own header of eight bytes per block
-//! included. No contender fills itself from another thread.
+//! Counting is enabled only while memory is measured; otherwise an allocation costs one extra flag
+//! check. It counts the bytes allocated to one thread, including the system allocator's 8-byte
+//! header per block. No contender allocates entries on another thread.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -1,7 +1,7 @@
-//! One hash for all: Weft's key hash as a `BuildHasher`, so that maps differ and hashes don't.
+//! Weft's key hash as a `BuildHasher`, so that all contenders use the same hash function.
 //!
-//! A key is hashed in one piece, exactly as Weft does it; the length that slices put in front of
-//! their bytes is left out. `TinyUFO` alone can't be given a hasher and uses its own.
+//! A key is hashed in one call, as Weft does, without the length prefix that slices add. `TinyUFO`
+//! does not accept a hasher and uses its own.
 
 use std::hash::{BuildHasher, Hasher};
 

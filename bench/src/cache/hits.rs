@@ -1,9 +1,9 @@
-//! Hit ratios on traces, beside the best that can be done.
+//! Hit ratios on access traces, compared with the optimal policy.
 //!
-//! In: traces. Out: for each trace at each size the share of accesses that hit: get, and on a miss
-//! insert, by one thread. Sizes are shares of a trace's distinct keys. Contenders that can be told
-//! have one shard, so that their policy is measured and not how keys fell into shards. What each
-//! held at the end is kept beside the ratio: some hold more than they were told.
+//! One thread replays each trace (get, then insert on a miss) at capacities given as a share of the
+//! trace's distinct keys. Contenders use a single shard where configurable, so the result reflects
+//! the eviction policy and not the shard balance. The final entry count is reported too, because
+//! some contenders exceed their capacity.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

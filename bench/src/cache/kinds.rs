@@ -1,7 +1,7 @@
-//! Kinds of keys and values that contenders are measured with.
+//! Key and value types used in the workloads.
 //!
-//! Keys: text of 24 bytes, which every cache has to copy to keep; and numbers. Values: shared
-//! blocks of 256 bytes; and plain numbers, where only what a cache adds should count.
+//! Keys are either 24-byte strings, which every cache must copy, or integers. Values are either
+//! shared 256-byte blocks, or integers where only the cache's own overhead should count.
 
 use std::borrow::Borrow;
 use std::hash::Hash;

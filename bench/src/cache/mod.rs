@@ -1,11 +1,13 @@
-//! `weft-bench cache`: Weft's cache beside other caches on the same work, in the same process.
+//! `weft-bench cache`: compares Weft's cache with other caches on identical workloads in one
+//! process.
 //!
-//! In: flags. Out: tables or one JSON object on stdout, pictures if asked for, progress on stderr.
-//! Reading order: [`work`] and [`kinds`] (on what), [`contender`] (who), [`mod@slice`] (the loops),
-//! [`speed`], [`bytes`] and [`hits`] (the parts), [`results`] and [`targets`] (what came out).
+//! Results go to stdout as tables or one JSON object, and progress goes to stderr. SVG charts are
+//! optional. Start with [`work`] and [`kinds`] (workloads), [`contender`] (caches) and
+//! [`mod@slice`] (benchmark loops), then [`speed`], [`bytes`] and [`hits`] (measurements), and
+//! [`results`] and [`targets`] (reporting).
 //!
-//! Contenders take turns within a round, figures are medians over rounds, entries that are really
-//! there are counted, and nothing is repeated or left out by how it turned out.
+//! Contenders are interleaved within each round, and results are medians over rounds. Resident
+//! entries are counted, not assumed. No measurement is repeated or discarded because of its result.
 
 mod bytes;
 mod contender;
@@ -56,51 +58,55 @@ const KEYS_QUICK: u32 = 100_000;
 /// Each trace is cut to so many accesses with `--quick`.
 const ACCESSES_QUICK: usize = 60_000;
 
-/// What to measure.
+/// Options of the cache benchmark.
 ///
-/// The JSON object has one member for each part about speed, `{contender: {"mops": {"1": millions
-/// of operations a second with one thread, ...}, "p50_ns", "p99_ns", "p999_ns", "hit_ratio",
-/// "resident", "capacity", ...}}`; `bytes_per_entry`, `{contender: bytes}`; `own_costs`,
-/// `{"cache_us": to make a cache, "tag_us" and "prefix_us": to invalidate a tag or a prefix that nothing
-/// has, "million_us": a tag, a prefix and a pattern that cover a million entries}`; `hit_ratio`,
-/// `{"TRACE@SIZE%": {contender: hits per access, "optimum": the best there can be}}`, with
-/// `hit_ratio_mean` by size and `hit_ratio_detail` with what each held; `ratios`, what Weft is held
-/// to; and `setting`, how it was measured. Weft's own row is `weft`.
+/// Fields of the JSON output (Weft's own row is `weft`):
+///   SCENARIO          {contender: {"mops": {threads: millions of operations per second}, "p50_ns",
+///                     "p99_ns", "p999_ns", "hit_ratio", "resident", "capacity", ...}}
+///   bytes_per_entry   {contender: bytes}
+///   own_costs         "cache_us": creating a cache; "tag_us", "prefix_us": an invalidation that
+///                     matches no entry; "million_us": invalidating a million entries by tag, by
+///                     prefix and by pattern
+///   hit_ratio         {"TRACE@SIZE%": {contender: hits per access, "optimum": best possible}}
+///   hit_ratio_mean    mean hit ratio for each size
+///   hit_ratio_detail  hit ratios with each contender's final entry count
+///   ratios            performance targets and their measured values
+///   setting           benchmark parameters
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Options {
-    /// Only these parts, several with commas [default: all, hit_ratio only with --traces].
+    /// Comma-separated scenarios to run [default: all; hit_ratio only with --traces].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
     only: Vec<Part>,
-    /// Rounds; figures are medians [default: 5].
+    /// Number of rounds; results are medians [default: 5].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
-    /// Milliseconds of one contender's turn [default: 400].
+    /// Duration of each timed run of one cache, in milliseconds [default: 400].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     slice_ms: Option<u64>,
-    /// Distinct keys [default: 1000000].
+    /// Number of distinct keys [default: 1000000].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1_000..100_000_000))]
     keys: Option<u32>,
-    /// Numbers of threads.
+    /// Comma-separated thread counts.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2], value_parser = clap::value_parser!(u16).range(1..1_000))]
     threads: Vec<u16>,
-    /// A folder of access traces: files NAME.u32.zst, zstd streams of little-endian u32, one per
+    /// Directory of access traces named NAME.u32.zst: zstd streams with one little-endian u32 per
     /// access.
     #[arg(long, value_name = "DIR")]
     traces: Option<PathBuf>,
-    /// Sizes for hit ratios, in per cent of a trace's distinct keys.
+    /// Comma-separated cache capacities for hit_ratio, as percentages of a trace's distinct keys.
     #[arg(long, value_delimiter = ',', default_values_t = [1.0, 10.0], value_parser = percent)]
     sizes: Vec<f64>,
-    /// Decides keys and their order.
+    /// Random seed for the keys and the access order.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// A table, or JSON.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
-    /// Write a picture (SVG) for each part into this folder.
+    /// Write an SVG chart for each scenario to this directory.
     #[arg(long, value_name = "DIR")]
     plot: Option<PathBuf>,
-    /// Everything in under a minute: one short round, fewer keys, the beginnings of traces.
+    /// Finish in about a minute: one short round, fewer keys and truncated traces.
     #[arg(long)]
     quick: bool,
 }
@@ -110,7 +116,7 @@ fn percent(text: &str) -> Result<f64, String> {
     if percent > 0.0 && percent <= 100.0 {
         return Ok(percent);
     }
-    Err("a size is more than 0 and at most 100 per cent".to_owned())
+    Err("the size must be greater than 0 and at most 100 percent".to_owned())
 }
 
 /// Parts about speed with text keys.
@@ -179,7 +185,7 @@ fn traces(options: &Options) -> anyhow::Result<Vec<trace::Trace>> {
         return Ok(Vec::new());
     }
     let Some(folder) = &options.traces else {
-        bail!("hit_ratio needs --traces DIR, a folder with files NAME.u32.zst");
+        bail!("hit_ratio requires --traces DIR, a directory of NAME.u32.zst files");
     };
     trace::load_all(folder, options.quick.then_some(ACCESSES_QUICK))
 }

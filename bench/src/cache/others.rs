@@ -1,7 +1,7 @@
-//! How busy other processes kept the machine meanwhile.
+//! CPU usage of other processes during a run, from the kernel's counters.
 //!
-//! In: the kernel's counters at two moments. Out: a share. It is told, not filtered by: repeating
-//! what looks disturbed favours those who wait less.
+//! The share is reported but never used to filter results: repeating runs that look disturbed would
+//! favour contenders that wait less.
 
 use std::fs;
 use std::thread;

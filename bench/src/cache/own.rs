@@ -1,7 +1,7 @@
-//! Costs of calls that only Weft has: a cache more in a process, tags and prefixes that nothing has, and
-//! invalidations that cover a million entries.
+//! Cost of Weft-specific operations: creating a cache, invalidating a tag or prefix that matches no
+//! entry, and invalidating a million entries at once.
 //!
-//! In: how often. Out: microseconds of one call, medians over rounds.
+//! Results are microseconds per call, as medians over rounds.
 
 use std::time::Instant;
 
@@ -46,7 +46,7 @@ pub(crate) struct OwnCosts {
 /// When no mesh can be started, or the user wants to stop.
 pub(crate) fn measure(effort: &Effort, step: &dyn Fn(&str)) -> anyhow::Result<OwnCosts> {
     let runtime = Builder::new_current_thread().build()?;
-    let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("starting Weft")?;
+    let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
     let (mut caches, mut tags, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
     let mut millions = [const { Vec::new() }; 3];
     for round in 0..effort.rounds {
@@ -69,7 +69,7 @@ pub(crate) fn measure(effort: &Effort, step: &dyn Fn(&str)) -> anyhow::Result<Ow
             costs.push(time(1, |_| way(&million)));
         }
     }
-    let middle = |costs: &[f64]| median(costs).context("no round");
+    let middle = |costs: &[f64]| median(costs).context("no rounds were measured");
     let [tag, prefix, pattern] = &millions;
     Ok(OwnCosts {
         cache_us: middle(&caches)?,

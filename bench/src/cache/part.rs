@@ -1,38 +1,38 @@
-//! The parts of the benchmark, by name.
+//! The scenarios of the cache benchmark, selectable with `--only`.
 
 use clap::ValueEnum;
 
-/// A part that can be run on its own.
+/// A scenario that can be run on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Part {
-    /// One hot key, 24-byte text, read without cloning.
+    /// Read one hot 24-byte string key without cloning the value.
     HotBorrow,
-    /// The same, cloned.
+    /// Read one hot 24-byte string key and clone the value.
     HotClone,
-    /// Zipf 0.99 over all keys, all of them resident, read without cloning.
+    /// Read keys with a Zipf 0.99 distribution, all resident, without cloning.
     ZipfResident,
-    /// Zipf 0.99, room for a tenth: get or insert, 5 % overwrites.
+    /// Get or insert with a Zipf 0.99 distribution, 10 % capacity and 5 % overwrites.
     #[value(name = "mixed_95_5")]
     Mixed95,
-    /// The same with 20 % overwrites.
+    /// Like mixed_95_5, with 20 % overwrites.
     #[value(name = "mixed_80_20")]
     Mixed80,
-    /// A reader that refills, beside a thread that removes.
+    /// Get or insert while another thread removes entries.
     Storm,
-    /// One hot key, a number, read without cloning.
+    /// Like hot_borrow, with a u64 key.
     HotBorrowU64,
-    /// The same, cloned.
+    /// Like hot_clone, with a u64 key.
     HotCloneU64,
-    /// As zipf_resident, with numbers as keys.
+    /// Like zipf_resident, with u64 keys.
     ZipfResidentU64,
-    /// One hot key, text, borrowed: what expiry and bounds on staleness add to a hit of Weft.
+    /// Measure what expiry and bounded staleness add to a hot_borrow hit in Weft.
     TtlCost,
-    /// Memory beyond key and value.
+    /// Measure memory overhead per entry, excluding the key and value.
     BytesPerEntry,
-    /// What it takes Weft to make a cache, and to invalidate tags that nothing has.
+    /// Measure creating a Weft cache and invalidating by tag, prefix and pattern.
     OwnCosts,
-    /// Hit ratios on traces; needs --traces.
+    /// Measure hit ratios on access traces; requires --traces.
     HitRatio,
 }
 
@@ -61,19 +61,21 @@ impl Part {
     #[must_use]
     pub(crate) fn title(self) -> &'static str {
         match self {
-            Self::HotBorrow => "one hot key, text, borrowed",
-            Self::HotClone => "one hot key, text, cloned",
-            Self::ZipfResident => "Zipf 0.99, text, all resident, borrowed",
-            Self::Mixed95 => "Zipf 0.99, text, room for 10 %, get or insert, 5 % overwrites",
-            Self::Mixed80 => "Zipf 0.99, text, room for 10 %, get or insert, 20 % overwrites",
-            Self::Storm => "a reader that refills beside removals, Zipf 0.99, text",
-            Self::HotBorrowU64 => "one hot key, number, borrowed",
-            Self::HotCloneU64 => "one hot key, number, cloned",
-            Self::ZipfResidentU64 => "Zipf 0.99, numbers, all resident, borrowed",
-            Self::TtlCost => "one hot key, text, borrowed, with checks on a hit",
-            Self::BytesPerEntry => "bytes per entry beyond key and value (numbers)",
-            Self::OwnCosts => "calls that only Weft has, us",
-            Self::HitRatio => "hit ratio, per cent",
+            Self::HotBorrow => "one hot string key, borrowed reads",
+            Self::HotClone => "one hot string key, cloned reads",
+            Self::ZipfResident => "Zipf 0.99, string keys, all resident, borrowed reads",
+            Self::Mixed95 => "Zipf 0.99, string keys, 10 % capacity, get or insert, 5 % overwrites",
+            Self::Mixed80 => {
+                "Zipf 0.99, string keys, 10 % capacity, get or insert, 20 % overwrites"
+            }
+            Self::Storm => "get or insert during concurrent removals, Zipf 0.99, string keys",
+            Self::HotBorrowU64 => "one hot u64 key, borrowed reads",
+            Self::HotCloneU64 => "one hot u64 key, cloned reads",
+            Self::ZipfResidentU64 => "Zipf 0.99, u64 keys, all resident, borrowed reads",
+            Self::TtlCost => "one hot string key, borrowed reads with expiry and staleness checks",
+            Self::BytesPerEntry => "memory overhead per entry, bytes (u64 keys and values)",
+            Self::OwnCosts => "Weft-specific operations, us per call",
+            Self::HitRatio => "hit ratio, percent",
         }
     }
 }

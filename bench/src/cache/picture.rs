@@ -1,6 +1,6 @@
-//! Bars as SVG: one picture for each part, one row for each contender.
+//! SVG bar charts: one per scenario, with one bar per contender.
 //!
-//! In: results. Out: files. Ours is blue, bounds are grey.
+//! Weft is drawn in blue and upper bounds in grey.
 
 use std::fmt::Write;
 use std::fs;
@@ -36,7 +36,7 @@ struct Bar {
 /// # Errors
 /// When it can't be made.
 pub(crate) fn prepare(folder: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
 /// Writes a picture for each part that ran.
@@ -46,7 +46,7 @@ pub(crate) fn prepare(folder: &Path) -> anyhow::Result<()> {
 pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
     let put = |name: &str, text: String| {
         let path = folder.join(format!("{name}.svg"));
-        fs::write(&path, text).with_context(|| format!("writing {}", path.display()))
+        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     };
     for (part, rows) in &results.speed {
         let threads = rows.iter().flat_map(|(_, row)| row.mops.keys()).max();
@@ -60,7 +60,7 @@ pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
             let value = row.mops.get(threads).copied().unwrap_or_default();
             Bar { name: (*name).to_owned(), value, colour }
         };
-        let title = format!("{}: Mops, {threads} threads", part.title());
+        let title = format!("{}: Mops/s, {threads} threads", part.title());
         put(part.name(), bars(&title, rows.iter().map(bar).collect()))?;
     }
     if !results.bytes.is_empty() {
@@ -76,7 +76,7 @@ pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
     percents.sort_by(f64::total_cmp);
     percents.dedup();
     for percent in percents {
-        let title = format!("mean hit ratio over traces, room for {percent} % of the keys");
+        let title = format!("mean hit ratio over traces, capacity {percent} % of distinct keys");
         let mean = hits::mean(&results.hits, percent).into_iter();
         let bar = |(name, ratio): (String, f64)| Bar {
             colour: colour(&name),

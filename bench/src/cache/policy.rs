@@ -1,6 +1,7 @@
-//! Policies that no contender is: the best that can be done, and two as their papers have them.
+//! Reference eviction policies: Belady's optimum, and SIEVE and S3-FIFO as published.
 //!
-//! In: a trace and a size. Out: hits. One thread, exact: no shards, no approximated queues.
+//! Each simulation counts the hits on a trace at a given capacity. It is single-threaded and exact,
+//! with no sharding or approximate queues.
 
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 

@@ -1,7 +1,6 @@
-//! What a run gave: one JSON object, and the same as tables.
+//! Cache benchmark results, rendered as one JSON object or as tables.
 //!
-//! In: rows from the parts. Out: text. The object's names are part of the interface: scripts read
-//! them.
+//! The JSON field names are a stable interface that scripts depend on.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -193,18 +192,18 @@ impl Results {
         }
         if let Some(OwnCosts { cache_us, tag_us, prefix_us, million_us }) = self.own {
             writeln!(text, "\n{}", Part::OwnCosts.title()).ok();
-            writeln!(text, "  {cache_us:>8.2}   to make a cache").ok();
-            writeln!(text, "  {tag_us:>8.2}   to invalidate a tag that nothing has").ok();
-            writeln!(text, "  {prefix_us:>8.2}   to invalidate a prefix that nothing has").ok();
+            writeln!(text, "  {cache_us:>8.2}   create a cache").ok();
+            writeln!(text, "  {tag_us:>8.2}   invalidate a tag that matches no entry").ok();
+            writeln!(text, "  {prefix_us:>8.2}   invalidate a prefix that matches no entry").ok();
             for (what, us) in ["tag", "prefix", "pattern"].iter().zip(million_us) {
-                writeln!(text, "  {us:>8.2}   to invalidate a million entries by one {what}").ok();
+                writeln!(text, "  {us:>8.2}   invalidate a million entries by one {what}").ok();
             }
         }
         for percent in self.percents() {
             self.hit_table(&mut text, percent);
         }
         if !self.targets.is_empty() {
-            text.push_str("\nWhat Weft is held to\n");
+            text.push_str("\nPerformance targets\n");
             self.targets.iter().for_each(|target| text.push_str(&target.line()));
         }
         text
@@ -219,8 +218,8 @@ impl Results {
             .map_or_else(|| "unknown".to_owned(), |share| format!("{:.0} %", share * 100.0));
         format!(
             "{} ({} cores, Linux {}), commit {commit}\n\
-             {keys} keys, medians of {rounds} rounds of {slice_ms} ms; latencies hold {timer_ns} ns \
-             of clock; used by other processes: {others} of the machine\n",
+             {keys} keys, medians of {rounds} rounds of {slice_ms} ms; latencies include {timer_ns} ns \
+             of timer overhead; CPU used by other processes: {others}\n",
             machine.cpu, machine.cores, machine.kernel
         )
     }
@@ -235,7 +234,7 @@ impl Results {
         let title = Part::HitRatio.title();
         writeln!(
             text,
-            "\n{title}, room for {percent} % of the keys (* held over 1 % more than it was told)"
+            "\n{title}, capacity {percent} % of distinct keys (* exceeded capacity by over 1 %)"
         )
         .ok();
         write!(text, "  {:<16}{:>8}", "", "entries").ok();
@@ -277,7 +276,7 @@ fn speed_table(text: &mut String, part: Part, rows: &[(&'static str, Row)]) {
     threads.sort_by_key(|count| (count.len(), *count));
     threads.dedup();
     writeln!(text, "\n{}", part.title()).ok();
-    write!(text, "  {:<16}", "Mops").ok();
+    write!(text, "  {:<16}", "Mops/s").ok();
     for count in &threads {
         write!(text, "{:>9}", format!("{count} thr")).ok();
     }
@@ -290,7 +289,7 @@ fn speed_table(text: &mut String, part: Part, rows: &[(&'static str, Row)]) {
         "p50 ns", "p99", "p99.9", "hit %", "resident", "capacity"
     )
     .ok();
-    text.push_str(if storm { "   removes     calm\n" } else { "\n" });
+    text.push_str(if storm { "   removes baseline\n" } else { "\n" });
     for (name, row) in rows {
         let mark = if row.kind == RowKind::Bound { "*" } else { "" };
         write!(text, "  {:<16}", format!("{name}{mark}")).ok();

@@ -1,10 +1,9 @@
-//! The loops that drive a contender: a slice of work for a stretch of time.
+//! Benchmark loops that drive one contender for a fixed time (a "slice").
 //!
-//! In: a contender, keys, and a sequence drawn beforehand. Out: how fast, how often it hit, how long
-//! single operations took. A loop reads four bytes of its sequence and the key; what that and one
-//! hash cost is measured as the contender `driver`. Nothing is pinned to a core. Operations go in
-//! runs of [`RUN`] between two looks at the stop mark, and the compiler can't know keys or use of
-//! results.
+//! A loop follows a pregenerated access sequence and measures throughput, hit ratio and
+//! per-operation latency. Its own overhead (reading four bytes of the sequence and the key, plus
+//! one hash) is reported as the contender `driver`. Threads are not pinned to cores. The stop flag
+//! is checked every [`RUN`] operations, and keys and results are opaque to the optimiser.
 
 use std::hint::black_box;
 use std::sync::Barrier;

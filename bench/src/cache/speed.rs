@@ -1,9 +1,8 @@
-//! The parts that measure speed: rounds of slices, every contender in turn.
+//! Throughput and latency scenarios, with contenders interleaved in rounds.
 //!
-//! In: the material and the settings. Out: a row for each contender. A round gives each contender a
-//! slice with each number of threads and a shorter one in which operations are timed; the order
-//! turns by one from round to round, and each contender goes on in the sequence where it stopped.
-//! Figures are medians over rounds. Contenders stay filled from round to round.
+//! In each round, every contender runs one slice per thread count and a shorter slice that times
+//! individual operations. The order rotates by one each round. A contender keeps its entries and
+//! its position in the access sequence between rounds. Results are medians over rounds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What Weft is held to, as ratios within one run.
+//! Weft's performance targets, mostly expressed as ratios within one run.
 //!
-//! In: results. Out: for each demand what was needed and what was measured; demands whose parts did
-//! not run are left out. The demands are about two threads unless they say otherwise.
+//! Each target reports the required and the measured value. Targets whose scenarios did not run are
+//! omitted. They apply to two threads unless stated otherwise.
 
 use serde::Serialize;
 
@@ -58,7 +58,7 @@ impl Target {
     pub(crate) fn line(&self) -> String {
         let Self { what, needed, measured, .. } = self;
         let (verdict, bound) =
-            (if self.holds { "holds" } else { "FAILS" }, if self.at_least { ">=" } else { "<=" });
+            (if self.holds { "pass" } else { "FAIL" }, if self.at_least { ">=" } else { "<=" });
         format!("  {verdict}  {measured:>9.3} {bound} {needed:<8} {what}\n")
     }
 }
@@ -83,7 +83,7 @@ pub(crate) fn check(results: &Results) -> Vec<Target> {
     );
     targets.extend(results.own.iter().flat_map(|own| {
         [
-            Target::at_most("own_costs: us to make a cache", CACHE_US_MAX, own.cache_us),
+            Target::at_most("own_costs: us to create a cache", CACHE_US_MAX, own.cache_us),
             Target::at_most("own_costs: us to invalidate a tag", TAG_US_MAX, own.tag_us),
         ]
     }));
@@ -145,7 +145,7 @@ fn hot_borrow(rows: &Rows<'_>) -> Vec<Target> {
 
 fn hot_clone(rows: &Rows<'_>) -> Option<Target> {
     let measured = rows.against_best(2, |_| true)?;
-    Some(Target::at_least("hot_clone: weft / fastest peer", 1.2, measured))
+    Some(Target::at_least("hot_clone: weft / fastest competitor", 1.2, measured))
 }
 
 fn zipf(rows: &Rows<'_>) -> Vec<Target> {
@@ -153,7 +153,7 @@ fn zipf(rows: &Rows<'_>) -> Vec<Target> {
         Target::at_least(format!("zipf_resident, 1 thread: weft / {PLAIN}"), 0.7, measured)
     });
     let best = rows.against_best(1, |_| true).map(|measured| {
-        Target::at_least("zipf_resident, 1 thread: weft / fastest peer", 1.0, measured)
+        Target::at_least("zipf_resident, 1 thread: weft / fastest competitor", 1.0, measured)
     });
     plain.into_iter().chain(best).collect()
 }
@@ -171,7 +171,11 @@ fn mixed(part: Part, rows: &Rows<'_>) -> Vec<Target> {
         .against("quick_cache", 2)
         .map(|ratio| Target::at_least(format!("{name}: weft / quick_cache"), 1.0, ratio));
     let best = rows.against_best(2, admits).map(|ratio| {
-        Target::at_least(format!("{name}: weft / fastest peer within its capacity"), 0.9, ratio)
+        Target::at_least(
+            format!("{name}: weft / fastest competitor within its capacity"),
+            0.9,
+            ratio,
+        )
     });
     let hits = rows.weft.hit_ratio.zip(moka).map(|(own, moka)| {
         Target::at_least(format!("{name}: hit ratio, weft - moka"), -BELOW_MOKA_MAX, own - moka)
@@ -186,16 +190,16 @@ fn mixed(part: Part, rows: &Rows<'_>) -> Vec<Target> {
 fn storm(rows: &Rows<'_>) -> Vec<Target> {
     let speed = rows
         .against_best(1, |_| true)
-        .map(|ratio| Target::at_least("storm: weft's reader / fastest peer's", 0.85, ratio));
+        .map(|ratio| Target::at_least("storm: weft's reader / fastest competitor's", 0.85, ratio));
     let own = rows.weft.p999_ns.map(|nanos| nanos as f64);
     let tail =
         own.map(|nanos| Target::at_most("storm: weft's p99.9, ns", STORM_P999_NS_MAX, nanos));
     let peers = rows.peers().filter_map(|row| row.p999_ns).min().map(|nanos| nanos as f64);
     let best = own.zip(peers).map(|(own, best)| {
-        Target::at_most("storm: weft's p99.9 / the lowest of a peer", 1.0, own / best)
+        Target::at_most("storm: weft's p99.9 / best competitor's p99.9", 1.0, own / best)
     });
     let pace = rows.weft.removes_mops.map(|mops| {
-        Target::at_least("storm: removals beside weft's reader, millions a second", 0.99, mops)
+        Target::at_least("storm: removals concurrent with weft's reader, Mops/s", 0.99, mops)
     });
     [speed, tail, best, pace].into_iter().flatten().collect()
 }
@@ -207,7 +211,7 @@ fn checks(rows: &Rows<'_>) -> Vec<Target> {
     let added = |name: &str, max| {
         let added = nanos(rows.row(name)?)? - nanos(rows.weft)?;
         Some(Target::at_most(
-            format!("ttl_cost: ns of processor time that {name} adds to a hit"),
+            format!("ttl_cost: ns of CPU time that {name} adds to a hit"),
             max,
             added,
         ))
@@ -231,7 +235,7 @@ fn hit_ratios(replayed: &[Replayed]) -> Vec<Target> {
     }
     targets.extend(worst(replayed, "best policy", |_, _| true));
     let within = |row: &Replayed, name: &str| !row.holds_too_much(name);
-    targets.extend(worst(replayed, "best policy within its size", within));
+    targets.extend(worst(replayed, "best policy within its capacity", within));
     targets
 }
 

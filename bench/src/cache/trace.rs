@@ -1,7 +1,7 @@
-//! Access traces: which keys a real system asked for, in order.
+//! Loader for access traces recorded from real systems.
 //!
-//! In: a folder with files `NAME.u32.zst`, each a zstd stream of little-endian u32, one per access,
-//! keys numbered densely in order of first sight. Out: the accesses and how many keys there are.
+//! A trace is a file `NAME.u32.zst`: a zstd stream with one little-endian u32 per access. Keys are
+//! numbered densely in order of first appearance.
 
 use std::fs::{self, File};
 use std::io::{BufReader, Read};
@@ -44,7 +44,9 @@ impl Trace {
 /// When the folder can't be read or has none, or a file is not what it should be.
 pub(crate) fn load_all(folder: &Path, accesses_max: Option<usize>) -> anyhow::Result<Vec<Trace>> {
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
+    for entry in
+        fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?
+    {
         let name = entry?.file_name();
         names.extend(name.to_str().and_then(|name| name.strip_suffix(SUFFIX)).map(str::to_owned));
     }
@@ -53,9 +55,12 @@ pub(crate) fn load_all(folder: &Path, accesses_max: Option<usize>) -> anyhow::Re
     let load = |name: String| {
         let path = folder.join(format!("{name}{SUFFIX}"));
         let accesses = load(&path, accesses_max.unwrap_or(ACCESSES_MAX))
-            .with_context(|| format!("reading {}", path.display()))?;
+            .with_context(|| format!("cannot read {}", path.display()))?;
         if accesses_max.is_none() && accesses.len() == ACCESSES_MAX {
-            bail!("{} has {ACCESSES_MAX} accesses or more", path.display());
+            bail!(
+                "{} is too long: a trace must have fewer than {ACCESSES_MAX} accesses",
+                path.display()
+            );
         }
         Ok(Trace::new(name, accesses))
     };
@@ -66,8 +71,11 @@ fn load(path: &Path, accesses_max: usize) -> anyhow::Result<Vec<u32>> {
     let decoder = zstd::Decoder::new(BufReader::new(File::open(path)?))?;
     let mut bytes = Vec::new();
     decoder.take((accesses_max * ACCESS_BYTES) as u64).read_to_end(&mut bytes)?;
-    ensure!(bytes.len().is_multiple_of(ACCESS_BYTES), "it ends within a number");
-    ensure!(!bytes.is_empty(), "it is empty");
+    ensure!(
+        bytes.len().is_multiple_of(ACCESS_BYTES),
+        "the trace length is not a multiple of 4 bytes"
+    );
+    ensure!(!bytes.is_empty(), "the trace is empty");
     let number = |chunk: &[u8]| u32::from_le_bytes(chunk.try_into().expect("invariant: 4 bytes"));
     Ok(bytes.chunks_exact(ACCESS_BYTES).map(number).collect())
 }
@@ -102,7 +110,11 @@ mod tests {
         let complaint = || format!("{:#}", load_all(folder.path(), None).expect_err("none"));
         assert!(complaint().contains("no files named *.u32.zst"));
         write(folder.path(), "odd.u32.zst", &[1, 2, 3, 4, 5]);
-        assert!(complaint().contains("odd.u32.zst: it ends within a number"), "{}", complaint());
+        assert!(
+            complaint().contains("odd.u32.zst: the trace length is not a multiple of 4 bytes"),
+            "{}",
+            complaint()
+        );
         fs::write(folder.path().join("odd.u32.zst"), b"not zstd").expect("it is written");
         assert!(complaint().contains("odd.u32.zst"));
     }

@@ -1,8 +1,8 @@
-//! What contenders work on: keys, values, and the order in which keys are asked for.
+//! Workload generation: keys, values and access sequences.
 //!
-//! In: a seed. Out: the same material for every contender. Everything is drawn before anything is
-//! measured. Ranks are spread over the keys at random, so that popular keys lie next to each other
-//! neither in memory nor in the order of insertion.
+//! Everything is generated from a seed before measurement starts and is identical for all
+//! contenders. Popularity ranks are assigned to keys at random, so popular keys are not adjacent in
+//! memory or in insertion order.
 
 use super::kinds::{BLOCK_BYTES, Block, Text};
 use crate::keys::{self, SplitMix};

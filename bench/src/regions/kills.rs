@@ -1,7 +1,8 @@
-//! For how long nothing crosses when a gateway is killed.
+//! Gateway failover: how long forwarding stops after a gateway is killed.
 //!
-//! In: which one. Out: the longest time that a record took from `eu` to `us`, and whether `us` was flushed. Each trial has regions of its
-//! own. Their gateways are processes, and their other peers threads of this one.
+//! Each trial starts fresh regions, kills one gateway, and reports the longest delivery time from
+//! `eu` to `us` and whether `us` was flushed. Gateways are separate processes; the other peers are
+//! threads of this process.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
@@ -70,7 +71,8 @@ pub(crate) fn child(task: &str) -> anyhow::Result<()> {
     }
     let gateway = runtime.block_on(gateway.start())?;
     for _ in io::stdin().lines().map_while(Result::ok) {
-        let (addr, status) = (gateway.addr().context("it listens")?, gateway.status());
+        let (addr, status) =
+            (gateway.addr().context("the gateway has no listen address")?, gateway.status());
         let status = Status { addr, imported: status.imported, exported: status.exported };
         println!("{}", serde_json::to_string(&status)?);
     }
@@ -85,15 +87,16 @@ impl Process {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(CHILD_COMMAND).arg(serde_json::to_string(task)?);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let answers = BufReader::new(child.stdout.take().context("it has a pipe")?);
+        let answers =
+            BufReader::new(child.stdout.take().context("the gateway process has no pipe")?);
         Ok(Self(child, answers))
     }
 
     fn status(&mut self) -> anyhow::Result<Status> {
-        writeln!(self.0.stdin.as_mut().context("it has a pipe")?)?;
+        writeln!(self.0.stdin.as_mut().context("the gateway process has no pipe")?)?;
         let mut line = String::new();
         block_in_place(|| self.1.read_line(&mut line))?;
-        serde_json::from_str(&line).context("a gateway has ended")
+        serde_json::from_str(&line).context("a gateway process exited early")
     }
 }
 
@@ -136,7 +139,10 @@ async fn cross(from: &Cache<()>, to: &Cache<()>, key: u64) -> anyhow::Result<Dur
     to.reserve(key).fill(());
     from.invalidate(key).await?;
     while to.get(key).is_some() {
-        ensure!(began.elapsed() < PATIENCE, "a record is lost");
+        ensure!(
+            began.elapsed() < PATIENCE,
+            "an invalidation did not reach the other region within {PATIENCE:?}"
+        );
         sleep(Duration::from_millis(1)).await;
     }
     Ok(began.elapsed())
@@ -159,7 +165,10 @@ async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, boo
     sleep(SETTLES).await;
     let (from, to) = (eu.peers[0].cache("users")?, us.peers[0].cache("users")?);
     cross(&from, &to, 0).await?;
-    ensure!(to.reserve("kept").fill(()), "the regions have not settled");
+    ensure!(
+        to.reserve("kept").fill(()),
+        "cannot fill the cache: the regions have not finished connecting"
+    );
     let gateways = match victim {
         Victim::Importing => &mut us.gateways,
         Victim::Serving => &mut eu.gateways,
@@ -168,7 +177,7 @@ async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, boo
     };
     let has_carried = |status: Status| status.imported + status.exported > 0;
     let busy = gateways.iter_mut().position(|one| one.status().is_ok_and(has_carried));
-    let busy = gateways.remove(busy.context("no gateway has carried it")?);
+    let busy = gateways.remove(busy.context("no gateway forwarded the test record")?);
     std::thread::spawn(move || {
         std::thread::sleep(after);
         drop(busy);

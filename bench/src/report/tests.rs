@@ -1,4 +1,4 @@
-//! Holds the report's shape and arithmetic.
+//! Pins the report's format and checks its arithmetic.
 
 use super::*;
 use serde_json::Value;

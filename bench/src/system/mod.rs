@@ -1,8 +1,7 @@
-//! The systems that are measured, behind two small traits.
+//! The systems under comparison, behind a publisher trait and a receiver trait.
 //!
-//! In: a task and the keys. Out: something that publishes, or something that receives. Whatever
-//! the system, an application is the same: an [`App`] with a cache that holds every key, from
-//! which a publisher removes what it publishes and a receiver removes what it hears of.
+//! Every system runs the same application: an [`App`] with a cache that contains every key. A
+//! publisher removes each key that it publishes, and a receiver removes each key that it receives.
 
 mod nats;
 mod redis;

@@ -1,4 +1,4 @@
-//! NATS core: the text protocol's CONNECT, PUB, SUB, PING and PONG.
+//! Minimal NATS core client: CONNECT, PUB, SUB, PING and PONG.
 
 use std::io::Write;
 
@@ -36,7 +36,7 @@ impl Protocol for Nats {
             return Ok((bytes.len() >= whole).then(|| (whole, Frame::Message(&bytes[head..end]))));
         }
         if line.starts_with(b"-ERR") {
-            anyhow::bail!("NATS says {}", String::from_utf8_lossy(line));
+            anyhow::bail!("NATS returned an error: {}", String::from_utf8_lossy(line));
         }
         Ok(Some((head, if line == b"PING" { Frame::Ping } else { Frame::Other })))
     }

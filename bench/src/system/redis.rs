@@ -1,4 +1,4 @@
-//! Redis Pub/Sub: RESP's PUBLISH and SUBSCRIBE.
+//! Minimal Redis Pub/Sub client: PUBLISH and SUBSCRIBE over RESP.
 
 use std::io::Write;
 
@@ -46,7 +46,7 @@ impl Protocol for Redis {
                 Ok(Some((at, frame)))
             }
             Some((b':' | b'+', _)) => Ok(Some((at, Frame::Other))),
-            _ => bail!("Redis says {}", String::from_utf8_lossy(head)),
+            _ => bail!("unexpected Redis response: {}", String::from_utf8_lossy(head)),
         }
     }
 
@@ -71,7 +71,7 @@ fn bulk(bytes: &[u8]) -> anyhow::Result<Option<(&[u8], usize)>> {
             Ok((bytes.len() >= whole).then(|| (&bytes[start..end], whole)))
         }
         Some((b':', digits)) => Ok(Some((digits, start))),
-        _ => bail!("Redis says {}", String::from_utf8_lossy(head)),
+        _ => bail!("unexpected Redis response: {}", String::from_utf8_lossy(head)),
     }
 }
 

@@ -1,8 +1,8 @@
-//! What the clients of both servers share: a connection, a cache beside it, a loop over frames.
+//! TCP client code shared by NATS and Redis: connection, local cache and frame loop.
 //!
-//! In: bytes from the server, keys from the application. Out: keys removed from the cache and
-//! noted, frames in large writes. The protocols themselves are in [`super::nats`] and
-//! [`super::redis`]; they are only as much as publishing and subscribing need.
+//! Publishers batch frames into large writes. Receivers remove each received key from the cache and
+//! record it in the journal. The minimal protocol implementations are in [`super::nats`] and
+//! [`super::redis`].
 
 use std::io::{ErrorKind, Read, Write};
 use std::marker::PhantomData;
@@ -59,9 +59,10 @@ pub(super) trait Protocol: Send + 'static {
 
 /// Connects to the task's server.
 pub(super) fn connect(task: &Task) -> anyhow::Result<TcpStream> {
-    let server = task.addresses.get(task.region(task.index)).context("no server given")?;
+    let server =
+        task.addresses.get(task.region(task.index)).context("no server address for this region")?;
     let stream = TcpStream::connect_timeout(server, GREETING_TIMEOUT)
-        .with_context(|| format!("connecting to {server}"))?;
+        .with_context(|| format!("cannot connect to {server}"))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -73,9 +74,9 @@ pub(super) fn greet(stream: &mut TcpStream, words: &[u8], answer: &[u8]) -> anyh
     let mut heard = Vec::new();
     while !heard.ends_with(answer) {
         let mut chunk = [0; 1024];
-        let count = stream.read(&mut chunk).context("waiting for the server's greeting")?;
+        let count = stream.read(&mut chunk).context("cannot read the server's greeting")?;
         if count == 0 {
-            bail!("the server hung up: {}", String::from_utf8_lossy(&heard));
+            bail!("the server closed the connection: {}", String::from_utf8_lossy(&heard));
         }
         heard.extend_from_slice(&chunk[..count]);
     }
@@ -177,7 +178,7 @@ impl<P: Protocol> Receiver for TcpSubscriber<P> {
         while !stop.is_set() {
             match buffer.fill(&mut self.stream) {
                 Ok(true) => {}
-                Ok(false) => bail!("the server hung up"),
+                Ok(false) => bail!("the server closed the connection"),
                 Err(error) if is_timeout(error.kind()) => continue,
                 Err(error) => return Err(error.into()),
             }
@@ -262,7 +263,7 @@ pub(super) fn number(digits: &[u8]) -> anyhow::Result<usize> {
     std::str::from_utf8(digits)
         .ok()
         .and_then(|digits| digits.parse().ok())
-        .with_context(|| format!("{:?} is no number", String::from_utf8_lossy(digits)))
+        .with_context(|| format!("{:?} is not a number", String::from_utf8_lossy(digits)))
 }
 
 #[cfg(test)]

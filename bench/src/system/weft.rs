@@ -1,7 +1,7 @@
-//! Weft itself, and the cache that every application has.
+//! The Weft system under test, and the cache used with every system.
 //!
-//! In: a task. Out: an [`App`]: a mesh handle with a filled cache, alone (beside the clients of
-//! other systems) or as a member of the mesh that is measured.
+//! An [`App`] is a mesh handle with a prefilled cache. It is a member of the measured mesh for
+//! Weft, and standalone for the other systems.
 
 use std::net::Ipv4Addr;
 use std::pin::pin;
@@ -121,11 +121,11 @@ impl App {
             .build()?;
         for (value, key) in (0..).zip(keys) {
             if !cache.reserve(key).fill(value) {
-                bail!("the cache refused a fill");
+                bail!("the cache rejected a fill during setup");
             }
         }
         if cache.len() != keys.len() {
-            bail!("the cache holds {} of {} keys", cache.len(), keys.len());
+            bail!("the cache contains only {} of {} keys", cache.len(), keys.len());
         }
         Ok(Self { cache, mesh, _gateway: None, runtime })
     }
@@ -139,7 +139,9 @@ impl App {
             return Ok(());
         }
         let Status { members_alive, joined, .. } = self.mesh.status();
-        bail!("sees {members_alive} of {peers} members after {JOIN_TIMEOUT:?}, joined: {joined}")
+        bail!(
+            "only {members_alive} of {peers} members are alive after {JOIN_TIMEOUT:?} (joined: {joined})"
+        )
     }
 
     /// What tells this member's traffic, on any thread that runs no tokio runtime.
@@ -283,7 +285,7 @@ fn watch_keys(mesh: &Mesh, keys: &[Key]) -> anyhow::Result<()> {
         });
     };
     thread::Builder::new().name("watchers".into()).spawn(watch)?;
-    all_watch.recv().context("the watchers have ended")
+    all_watch.recv().context("the watchers stopped before they were ready")
 }
 
 /// What `future` has to give at once, if anything.
@@ -308,9 +310,9 @@ fn note(batch: Option<WatchBatch>, applied: &mut Applied) -> anyhow::Result<()> 
             }
         }
         Some(WatchBatch::Flushed(flushed)) => bail!("the cache was flushed: {}", flushed.reason),
-        Some(WatchBatch::Lagged(missed)) => bail!("the watch missed {missed} batches"),
-        Some(_) => bail!("the watch tells something unknown"),
-        None => bail!("the mesh ended"),
+        Some(WatchBatch::Lagged(missed)) => bail!("the watcher missed {missed} batches"),
+        Some(_) => bail!("the watcher received an unknown event type"),
+        None => bail!("the mesh shut down"),
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Maps without eviction, and less than maps: what a cache can at best come near to.
+//! Upper bounds on cache speed: maps without eviction, and the benchmark loop without a lookup.
 
 use std::collections::HashMap;
 

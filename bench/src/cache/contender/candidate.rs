@@ -1,8 +1,8 @@
-//! What Weft's cache would be on a rented map: the same entries in `scc::HashIndex`.
+//! Prototype of Weft's cache on a third-party map, `scc::HashIndex`.
 //!
-//! Not a cache to use: it has what Weft's entries and its fence cost on each read and write, and
-//! the least that eviction takes, so that the choice of an own table can be measured again. Left
-//! out are tags, prefixes, weights, ghosts and admission, all of which would cost more.
+//! It exists to re-evaluate the choice of a custom hash table and is not a usable cache. It
+//! includes the per-operation cost of Weft's entries and invalidation fence, and minimal eviction.
+//! It omits tags, prefixes, weights, ghost entries and admission, all of which would add cost.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;

@@ -1,8 +1,8 @@
-//! The caches that are compared, each behind one small trait.
+//! The caches under comparison ("contenders"), behind a common trait.
 //!
-//! A contender is used as its own documentation would have it used, with its default settings but
-//! for the capacity and the hash. Work is driven by a function that is compiled for each contender
-//! apart, so that the trait costs nothing on an operation.
+//! Each contender is used as its documentation recommends, with default settings except for
+//! capacity and hasher. The benchmark loop is monomorphised per contender, so the trait adds no
+//! per-operation cost.
 
 mod bounds;
 mod candidate;
@@ -158,18 +158,21 @@ pub(crate) fn forms<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
 #[must_use]
 pub(crate) fn legend() -> Vec<(&'static str, &'static str)> {
     vec![
-        (WEFT, "weft::Cache through its public interface"),
+        (WEFT, "weft::Cache through its public API"),
         ("moka", "moka::sync::Cache 0.12, W-TinyLFU; clones on a hit"),
         ("quick_cache", "quick_cache::sync::Cache 0.7; clones on a hit"),
         ("scc::HashCache", "scc 3, 32-way LRU; rounds its capacity up to a power of two"),
-        ("TinyUFO", "TinyUFO 0.9, default (fast) form, its own hash; clones on a hit"),
-        ("foyer-s3fifo", "foyer-memory 0.22, S3-FIFO; a hit takes a counted handle"),
-        ("foyer-wtinylfu", "foyer-memory 0.22, W-TinyLFU; a hit takes a counted handle"),
-        ("HashIndex+entries", "Weft's entries and fence on scc::HashIndex; a design, not a cache"),
-        ("papaya", "papaya 0.2, presized; a bound: no eviction"),
-        ("scc::HashIndex", "scc 3; a bound: no eviction"),
-        (PLAIN, "std's HashMap that nobody writes to; a bound: read only"),
-        ("driver", "the loop and one hash of the key, no lookup; a bound"),
+        ("TinyUFO", "TinyUFO 0.9, default (fast) variant, built-in hasher; clones on a hit"),
+        ("foyer-s3fifo", "foyer-memory 0.22, S3-FIFO; a hit returns a reference-counted handle"),
+        (
+            "foyer-wtinylfu",
+            "foyer-memory 0.22, W-TinyLFU; a hit returns a reference-counted handle",
+        ),
+        ("HashIndex+entries", "prototype: Weft's entries and invalidation fence on scc::HashIndex"),
+        ("papaya", "papaya 0.2, presized; upper bound (no eviction)"),
+        ("scc::HashIndex", "scc 3; upper bound (no eviction)"),
+        (PLAIN, "std::collections::HashMap; upper bound (read-only)"),
+        ("driver", "benchmark loop and one key hash; upper bound (no lookup)"),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! Weft, through the interface that its users have.
+//! Contender adapter for Weft's public cache API.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -50,7 +50,7 @@ fn made<K: Key, V: Value>(
     // Relaxed: it only has to differ from call to call.
     let namespace = format!("bench{}", NEXT.fetch_add(1, Ordering::Relaxed));
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("starting Weft")?;
+    let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
     let cache = set(mesh.cache_builder(&namespace).capacity(capacity.entries)).build()?;
     Ok(Box::new(Ours { cache, _mesh: mesh, _runtime: runtime }))
 }

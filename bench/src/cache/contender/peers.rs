@@ -1,4 +1,4 @@
-//! Caches with eviction.
+//! Contender adapters for third-party caches with eviction.
 
 use foyer_memory::{CacheBuilder, EvictionConfig, LfuConfig, S3FifoConfig};
 use quick_cache::UnitWeighter;

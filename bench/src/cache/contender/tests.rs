@@ -1,4 +1,4 @@
-//! Every contender does what the work relies on, whatever it calls it.
+//! Checks that every contender has the semantics that the workloads rely on.
 
 use super::*;
 use crate::cache::work;

@@ -1,4 +1,4 @@
-//! Holds the shape of the output, which scripts read.
+//! Pins the output format, which scripts depend on.
 
 use super::*;
 use crate::cache::contender::{PLAIN, WEFT};
@@ -101,19 +101,22 @@ fn demands_are_checked_against_the_right_rows() {
     let says = |what: &str| good.iter().find(|(text, _)| text.contains(what)).expect(what).1;
     assert!(says("hot_borrow: weft / HashMap") && says("2 threads / 1 thread"));
     assert!(says("hot_borrow: weft / moka") && says("hit ratio, weft - moka"));
-    assert!(says("make a cache") && !says("invalidate a tag"));
+    assert!(says("create a cache") && !says("invalidate a tag"));
     assert!(!says("bytes per entry") && !says("mean of traces: weft - moka"));
     assert!(says("best policy, on the worst trace (OLTP@1%)"), "two points behind are allowed");
-    let within = |(text, _): &&(String, bool)| text.contains("best policy within its size");
+    let within = |(text, _): &&(String, bool)| text.contains("best policy within its capacity");
     assert_eq!(good.iter().find(within), None, "moka held more than it was told");
 
     // Slower than a peer that holds twice what it was told is no failure; slower than an honest
     // one is.
     let slow = verdicts(row(RowKind::Weft, 20.0, 20.0));
-    assert!(slow.contains(&("mixed_95_5: weft / fastest peer within its capacity".into(), true)));
+    assert!(
+        slow.contains(&("mixed_95_5: weft / fastest competitor within its capacity".into(), true))
+    );
     let slower = verdicts(row(RowKind::Weft, 15.0, 15.0));
     assert!(
-        slower.contains(&("mixed_95_5: weft / fastest peer within its capacity".into(), false))
+        slower
+            .contains(&("mixed_95_5: weft / fastest competitor within its capacity".into(), false))
     );
 }
 
@@ -121,6 +124,6 @@ fn demands_are_checked_against_the_right_rows() {
 fn tables_show_who_holds_more_than_it_was_told() {
     let table = results(row(RowKind::Weft, 70.0, 130.0)).table();
     assert!(table.contains("200!") && table.contains("HashMap*"), "{table}");
-    assert!(table.contains("FAILS     97.000 <= 96"), "{table}");
+    assert!(table.contains("FAIL     97.000 <= 96"), "{table}");
     assert!(table.contains("40.00*"), "{table}");
 }
