@@ -1,4 +1,4 @@
-//! The way from a call to the publish queue, or to nowhere in a mesh of one.
+//! The handle through which API calls reach the publish queue. A standalone mesh has no queue.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use weft_proto::id::{KeyHash, KeyHasher};
 use weft_proto::wire::note::Priority;
 
 use super::error::PublishError;
-use super::queue::{Place, PublishQueue, Room, Slots};
+use super::queue::{Outgoing, Place, PublishQueue, Room, Slots};
 
 /// What every call of one mesh that publishes needs: the hash function and the queue. Cheap to
 /// clone.
@@ -35,6 +35,21 @@ impl Publisher {
     ) -> Result<Option<Slots<'_>>, PublishError> {
         let Some(queue) = &self.queue else { return Ok(None) };
         Ok(Some(queue.try_reserve(records, priority)?))
+    }
+
+    /// See [`PublishQueue::try_reserve_for_dropped`].
+    pub(super) fn try_reserve_for_dropped(
+        &self,
+        records: usize,
+    ) -> Result<Option<Slots<'_>>, PublishError> {
+        let Some(queue) = &self.queue else { return Ok(None) };
+        Ok(Some(queue.try_reserve_for_dropped(records)?))
+    }
+
+    /// See [`PublishQueue::push_flush`].
+    pub(super) fn push_flush(&self, flush: Outgoing) -> Result<(), PublishError> {
+        let Some(queue) = &self.queue else { return Ok(()) };
+        Ok(queue.push_flush(flush)?)
     }
 
     pub(crate) const fn hasher(&self) -> &KeyHasher {

@@ -1,5 +1,4 @@
-//! Calls that need room in the publish queue, and the three ways to end one: to wait as a future, to
-//! wait as a thread, or not to wait.
+//! Backpressure for calls that publish: wait asynchronously, block the thread, or fail at once.
 
 use std::fmt;
 use std::pin::Pin;
@@ -51,10 +50,11 @@ pub trait Call: Sized {
     }
 }
 
-/// A call that waits until the publish queue has room for it. Needs no runtime of a certain kind.
-/// Dropped before it has ended, it has had no effect; of several keys, the first ones may be
-/// invalidated.
-#[must_use = "nothing happens until it is awaited"]
+/// A future that waits for capacity in the publish queue and then performs a call.
+///
+/// It works on any executor. If it is dropped unfinished, an [`Invalidate`](crate::Invalidate)
+/// still takes effect, and any other call has no effect.
+#[must_use = "await this future to get the result of the call"]
 pub struct Publishing<C> {
     call: C,
     room: Option<Room>,

@@ -1,24 +1,22 @@
-//! The bounded queue by which application threads hand records to the loop.
+//! The bounded publish queue, which passes records from application threads to the event loop.
 //!
-//! In: records from any thread, each by way of a place taken beforehand, so that a call can be
-//! refused before it has had any effect. Out: the same records, to the one loop that publishes them.
-//! Nothing is dropped: [`PublishQueue::try_reserve`] fails while the queue is full, and
-//! [`PublishQueue::room`] tells when to try again.
+//! A caller reserves a slot before it changes anything, so a rejected call has no effect and no
+//! record is discarded. [`PublishQueue::try_reserve`] fails while the queue is full, and
+//! [`PublishQueue::room`] signals when to retry. The first record pushed wakes a sleeping loop.
 //!
-//! Places are counted by permits, one for each that is held or has a record, so a record always
-//! finds its place. A group is one record here, and has a permit for each of its keys. [`Slots`] are held for a moment; a [`Place`] for as long as a write is under way,
-//! which is the application's to say. So there can be fewer of these than places, and a queue that
-//! ends waits for slots and not for writes.
-//! A loop that sleeps is woken by the first record pushed, once.
-//! This file knows nothing of the loop or of the wire.
+//! One permit is in use for each reserved slot or queued key; a group is one record with a permit
+//! per key. [`Slots`] are held briefly, but a [`Place`] is held for as long as the application
+//! keeps a write in flight. Writes may therefore use only part of the queue, and a closing queue
+//! waits for slots but not for writes.
 //!
-//! Records of a high priority have a queue of their own beside the others': they go first, and find room
-//! when the others don't.
+//! High-priority records have their own lane, which is drained first. The bytes of queued keys,
+//! tags and patterns are limited too. The normal lane has a reserve beyond its capacity for
+//! invalidations that were dropped unfinished and cannot wait. The reserve shares the lane because
+//! consistency tokens and the freshness horizon rely on its first-in, first-out order.
 //!
-//! Texts are bounded in bytes as well: while more of them are queued than there may be, nobody gets a place.
-//!
-//! Invariant, in each of the two: permits in use are at least the records queued, and at most the capacity.
+//! Invariant, per lane: records queued <= permits in use <= capacity plus reserve.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -44,6 +42,11 @@ use weft_cache::sync::Home;
 pub(crate) const QUEUE_RECORDS_MAX: usize = 1 << 24;
 /// Records of a high priority that can wait. Whoever has more has no use for a priority.
 const HIGH_RECORDS_MAX: usize = 1_024;
+/// Records of dropped invalidations that may exceed the capacity. Enough for a burst of cancelled
+/// requests, at about 100 kB.
+const DROPPED_RECORDS_MAX: usize = 1_024;
+/// Namespaces that may wait for a flush once that reserve is full. More than a service usually has.
+const FLUSHES_MAX: usize = 256;
 /// Bytes of texts (keys, tags, patterns) that may be queued when a place is given: a hundred times what the
 /// window takes. All who have a place by then may go beyond it by one text each.
 const TEXT_BYTES_MAX: usize = 32 << 20;
@@ -132,7 +135,7 @@ impl Outgoing {
 
 /// The loop has stopped taking records, or is in another process. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the mesh has left: nothing is published any more")]
+#[error("cannot publish: this peer has left the mesh")]
 pub(crate) struct Closed;
 
 /// Why no place was given. Nothing was changed.
@@ -142,7 +145,7 @@ pub(crate) enum TryReserveError {
     #[error("the publish queue is full")]
     Backpressure,
     /// Writes under way hold all the places that they may.
-    #[error("more than {max} writes are under way")]
+    #[error("more than {max} writes are in flight")]
     TooManyWrites {
         /// How many there can be.
         max: usize,
@@ -160,16 +163,19 @@ struct Lane {
     /// Whether the loop sleeps, or is about to, and would take a record from here.
     sleeping: CachePadded<AtomicBool>,
     records: ArrayQueue<Outgoing>,
+    /// The permits available to callers that can wait.
+    capacity: usize,
     /// Waiting publishers are woken when the permits in use fall to this.
     low_water: usize,
 }
 
 impl Lane {
-    fn new(capacity: usize) -> Self {
+    fn new(capacity: usize, reserve: usize) -> Self {
         Self {
+            capacity,
             permits: CachePadded::new(AtomicU64::new(0)),
             sleeping: CachePadded::new(AtomicBool::new(false)),
-            records: ArrayQueue::new(capacity),
+            records: ArrayQueue::new(capacity + reserve),
             low_water: capacity - (capacity / WAKE_PART).max(1),
         }
     }
@@ -191,6 +197,10 @@ pub(crate) struct PublishQueue {
     /// Records taken out, by the loop alone.
     popped: AtomicUsize,
     writes_max: usize,
+    /// The size of the reserve for dropped invalidations.
+    dropped_max: usize,
+    /// Namespaces whose flush from [`push_flush`](Self::push_flush) is still queued.
+    flushes: Mutex<BTreeSet<Namespace>>,
     room: Arc<Notify>,
     /// One more is held by each who waits for room.
     waiting: Arc<()>,
@@ -207,8 +217,13 @@ impl PublishQueue {
     /// still on its way to sleep, so the loop must remember it.
     pub(crate) fn new(capacity: usize, waker: Box<dyn Fn() + Send + Sync>) -> Self {
         let capacity = capacity.clamp(1, QUEUE_RECORDS_MAX);
+        let dropped_max = capacity.min(DROPPED_RECORDS_MAX);
+        // One more for the flush that `pop` has unlisted but whose permit it still holds.
+        let reserve = dropped_max + FLUSHES_MAX + 1;
         Self {
-            lanes: [Lane::new(capacity), Lane::new(capacity.min(HIGH_RECORDS_MAX))],
+            lanes: [Lane::new(capacity, reserve), Lane::new(capacity.min(HIGH_RECORDS_MAX), 0)],
+            dropped_max,
+            flushes: Mutex::default(),
             text_bytes: CachePadded::new(AtomicUsize::new(0)),
             share: (capacity / WAKE_PART).max(1),
             popped: AtomicUsize::new(0),
@@ -233,8 +248,43 @@ impl PublishQueue {
         priority: Priority,
     ) -> Result<Slots<'_>, TryReserveError> {
         let lane = &self.lanes[priority as usize];
-        self.take(lane, records, 0)?;
+        self.take(lane, records, 0, lane.capacity)?;
         Ok(Slots { queue: self, lane, left: records })
+    }
+
+    /// Like [`try_reserve`](Self::try_reserve) at normal priority, but may use the reserve.
+    pub(crate) fn try_reserve_for_dropped(
+        &self,
+        records: usize,
+    ) -> Result<Slots<'_>, TryReserveError> {
+        let lane = self.writes_lane();
+        self.take(lane, records, 0, lane.capacity + self.dropped_max)?;
+        Ok(Slots { queue: self, lane, left: records })
+    }
+
+    /// Queues a record that invalidates a whole namespace, even if the reserve is full.
+    ///
+    /// Does nothing if an earlier such flush is still queued: it is published after this call, so
+    /// it covers the caller's change too.
+    ///
+    /// # Errors
+    /// [`TryReserveError::Backpressure`] if [`FLUSHES_MAX`] other namespaces are waiting, and
+    /// [`TryReserveError::Closed`] after closing.
+    pub(crate) fn push_flush(&self, flush: Outgoing) -> Result<(), TryReserveError> {
+        let lane = self.writes_lane();
+        let mut flushes = self.flushes.lock().unwrap_or_else(PoisonError::into_inner);
+        if flushes.contains(&flush.namespace) {
+            return Ok(());
+        }
+        if flushes.len() >= FLUSHES_MAX {
+            return Err(TryReserveError::Backpressure);
+        }
+        // SeqCst: as in `take`. The limit on `flushes` guarantees a free slot.
+        let take = |permits| (permits & CLOSED == 0).then_some(permits + 1);
+        lane.permits.fetch_update(SeqCst, SeqCst, take).map_err(|_| Closed)?;
+        flushes.insert(flush.namespace.clone());
+        self.push(lane, flush);
+        Ok(())
     }
 
     /// Places for the keys of a write that begins, at least one; each counts as a write.
@@ -242,7 +292,7 @@ impl PublishQueue {
     /// # Errors
     /// As [`try_reserve`](Self::try_reserve), and [`TryReserveError::TooManyWrites`].
     pub(crate) fn try_begin(self: &Arc<Self>, keys: usize) -> Result<Place, TryReserveError> {
-        self.take(self.writes_lane(), keys, keys)?;
+        self.take(self.writes_lane(), keys, keys, self.capacity())?;
         Ok(Place { queue: Arc::clone(self), held: keys })
     }
 
@@ -252,7 +302,13 @@ impl PublishQueue {
     }
 
     #[inline]
-    fn take(&self, lane: &Lane, records: usize, writes: usize) -> Result<(), TryReserveError> {
+    fn take(
+        &self,
+        lane: &Lane,
+        records: usize,
+        writes: usize,
+        limit: usize,
+    ) -> Result<(), TryReserveError> {
         // SeqCst: the loads are the second half of a waiting caller's handshake, see `release`.
         // The exchange reads what `release` wrote, so the pop that made the room is visible here.
         let has_bytes = self.text_bytes.load(SeqCst) <= TEXT_BYTES_MAX;
@@ -265,7 +321,7 @@ impl PublishQueue {
             if under_way + writes > self.writes_max {
                 return Err(TryReserveError::TooManyWrites { max: self.writes_max });
             }
-            if records > lane.records.capacity() - in_use || !has_bytes {
+            if records > limit.saturating_sub(in_use) || !has_bytes {
                 return Err(TryReserveError::Backpressure);
             }
             // Widening, both; they fit, as just compared.
@@ -310,6 +366,10 @@ impl PublishQueue {
     pub(crate) fn pop(&self, takes: impl Fn(Priority) -> bool) -> Option<Outgoing> {
         let lane = self.waiting(takes).next()?;
         let record = lane.records.pop()?;
+        if record.kind == RecordKind::Namespace && record.priority() == Priority::Normal {
+            // If this is not the listed flush, unlisting only permits one redundant flush.
+            self.flushes.lock().unwrap_or_else(PoisonError::into_inner).remove(&record.namespace);
+        }
         let bytes = record.text_bytes();
         if bytes > 0 {
             let before = self.text_bytes.fetch_sub(bytes, SeqCst);
@@ -472,8 +532,8 @@ impl PublishQueue {
     }
 
     /// The most there can be, of a normal priority.
-    pub(crate) fn capacity(&self) -> usize {
-        self.writes_lane().records.capacity()
+    pub(crate) const fn capacity(&self) -> usize {
+        self.writes_lane().capacity
     }
 }
 

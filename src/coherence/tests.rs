@@ -17,10 +17,13 @@ use weft_cache::{Horizon, InvalidPattern};
 
 mod broad;
 mod clogged;
+mod dropped;
 mod groups;
 mod loads;
 mod policies;
 mod pushes;
+#[cfg(feature = "planted")]
+mod released;
 mod states;
 mod writes;
 

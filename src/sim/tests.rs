@@ -1,7 +1,7 @@
 //! Fixed seeds hold and replay. `weft-sim plants` shows that bugs on purpose are found.
 
-pub(super) mod backpressure;
-mod holding;
+mod backpressure;
+pub(super) mod holding;
 mod planted;
 mod scenarios;
 mod watching;

@@ -45,8 +45,8 @@ pub(super) async fn invalidate(
                 "\"all\" cannot be combined with keys, tags, prefixes or patterns",
             ));
         }
-        let publishes = publish(&request, vec![mesh.invalidate_all(namespace)]);
-        return wait(&admin, &request, mesh.invalidate_all(namespace), publishes).await;
+        let all = || mesh.invalidate_all(namespace).cancel_on_drop();
+        return wait(&admin, &request, all(), publish(&request, vec![all()])).await;
     }
     if count == 0 {
         return Err(ApiError::bad_request(
@@ -76,8 +76,10 @@ pub(super) async fn invalidate(
         prefixes.iter().map(|prefix| mesh.invalidate_prefix(namespace, prefix.as_bytes()));
     let patterns =
         patterns.iter().map(|pattern| mesh.invalidate_pattern(namespace, pattern.as_bytes()));
-    let all = keys.chain(tags).chain(prefixes).chain(patterns).collect();
-    wait(&admin, &request, whole, publish(&request, all)).await
+    // A rejected request must publish nothing, and a 503 must count exactly what was published.
+    let all =
+        keys.chain(tags).chain(prefixes).chain(patterns).map(Invalidate::cancel_on_drop).collect();
+    wait(&admin, &request, whole.cancel_on_drop(), publish(&request, all)).await
 }
 
 /// Refuses what names other regions, and would not get there.

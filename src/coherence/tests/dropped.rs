@@ -1,0 +1,105 @@
+//! An invalidation that is dropped unfinished takes effect, unless its caller got an error.
+
+use futures_util::FutureExt as _;
+use weft_proto::wire::note::Priority;
+
+use super::*;
+
+/// Returns a cache that holds `ann` and `bob`.
+fn users(bench: &Bench) -> Cache<u8> {
+    let users = bench.cache("users");
+    assert!(users.reserve("ann").fill(1) && users.reserve("bob").fill(2));
+    users
+}
+
+fn kinds(records: &[Outgoing]) -> Vec<RecordKind> {
+    records.iter().map(|record| record.kind).collect()
+}
+
+#[test]
+fn dropped_invalidation_takes_effect_for_every_kind() {
+    type Start = fn(&Cache<u8>) -> Invalidate<'_>;
+    let cases: [(Start, RecordKind); 6] = [
+        (|users| users.invalidate("ann"), RecordKind::Key),
+        (|users| users.invalidate_keys(["ann"]), RecordKind::Key),
+        (|users| users.invalidate_tag("staff"), RecordKind::Tag),
+        (|users| users.invalidate_prefix("an"), RecordKind::Prefix),
+        (|users| users.invalidate_pattern("a*n"), RecordKind::Pattern),
+        (|users| users.invalidate_all(), RecordKind::Namespace),
+    ];
+    let drops: [fn(Invalidate<'_>); 4] = [
+        |call| drop(call),
+        |call| drop(call.into_future()),
+        |call| drop(call.token()),
+        |call| drop(call.acked(1)),
+    ];
+    for (start, kind) in cases {
+        for drop_call in drops {
+            let bench = Bench::with_queue(8);
+            let users = bench.cache("users");
+            assert!(users.reserve("ann").fill_with_options(1, &EntryOptions::new().tag("staff")));
+            drop_call(start(&users));
+            assert_eq!((users.get("ann"), kinds(&bench.published())), (None, vec![kind]));
+        }
+    }
+}
+
+#[test]
+fn dropped_invalidation_publishes_only_the_remaining_keys_of_a_cancelled_future() {
+    let bench = Bench::with_queue(1);
+    let users = users(&bench);
+    assert_eq!(users.invalidate_keys(["ann", "bob"]).into_future().now_or_never(), None);
+    assert_eq!((users.get("ann"), users.get("bob")), (None, None));
+    assert_eq!(bench.published(), [bench.record("ann"), bench.record("bob")]);
+}
+
+#[test]
+fn dropped_invalidation_of_high_priority_uses_the_reserve_when_its_lane_is_full() {
+    let bench = Bench::with_queue(1);
+    let users = users(&bench);
+    users.invalidate("first").priority(Priority::High).try_now().unwrap();
+    let _ = users.invalidate("ann").priority(Priority::High);
+    let priorities: Vec<_> = bench.published().iter().map(Outgoing::priority).collect();
+    assert_eq!((users.get("ann"), priorities), (None, vec![Priority::High, Priority::Normal]));
+}
+
+#[test]
+fn dropped_invalidations_beyond_the_reserve_become_one_flush() {
+    let bench = Bench::with_queue(2);
+    let users = users(&bench);
+    // The second round shows that publishing a flush allows the next one.
+    for _ in 0..2 {
+        for key in 0..10_000 {
+            let _ = users.invalidate(key.to_string());
+        }
+        assert!(users.reserve("ann").fill(1));
+        let _ = users.invalidate("ann");
+        assert_eq!(users.get("ann"), None);
+        assert_eq!(users.invalidate("bob").try_now(), Err(PublishError::Backpressure));
+        let expected = [&[RecordKind::Key; 4][..], &[RecordKind::Namespace]].concat();
+        assert_eq!(kinds(&bench.published()), expected);
+        assert_eq!(bench.queue().in_use(), 0);
+    }
+}
+
+#[test]
+fn dropped_invalidation_applies_locally_after_leaving() {
+    let bench = Bench::with_queue(8);
+    let users = users(&bench);
+    bench.queue().close();
+    let _ = users.invalidate("ann");
+    assert_eq!((users.get("ann"), users.get("bob"), bench.published()), (None, Some(2), vec![]));
+}
+
+#[tokio::test]
+async fn rejected_or_cancelled_invalidation_has_no_effect() {
+    let bench = Bench::with_queue(1);
+    let users = users(&bench);
+    let _ = users.invalidate("ann").cancel_on_drop();
+    let _ = users.invalidate("ann").cancel_on_drop().acked(1);
+    assert!(users.invalidate("ann").acked(1).check().is_err());
+    assert!(matches!(users.invalidate("ann").acked(1).await, Err(AckError::TooFewPeers { .. })));
+    users.invalidate("bob").await.unwrap();
+    assert_eq!(users.invalidate("ann").try_now(), Err(PublishError::Backpressure));
+    assert_eq!((users.get("ann"), bench.published()), (Some(1), vec![bench.record("bob")]));
+}
