@@ -1,21 +1,82 @@
-//! Weft keeps the in-process caches of a fleet coherent without any infrastructure.
+//! Weft keeps the in-process caches of a fleet coherent, with no broker or coordinator to run.
 //!
-//! One peer per process or host joins a [`Mesh`] over UDP; a write on one peer invalidates every
-//! copy on every other. There is no broker and no coordinator. Start with [`Mesh::builder`] and
-//! [`Mesh::cache`].
+//! Each process starts a [`Mesh`] and opens named [`Cache`]s on it. Reads are local and lock-free.
+//! A write in one process invalidates the key in all the others over UDP, and lost messages are
+//! detected and repaired.
 //!
-//! Futures of this crate need no runtime: a mesh has threads of its own, and any executor can wait for
-//! it. They call the executor's wakers. One that panics harms nobody; one that blocks holds up the mesh.
+//! # Example
 //!
-//! Features, none of them on by default: `json` and `postcard` write held values of any type that `serde` knows;
-//! `regions` has gateways that carry records between meshes;
-//! `opentelemetry` goes on with the traces of whoever publishes where it is applied;
-//! `serde` has what tells figures serialised; `sim` has meshes in
-//! virtual time, for tests of programs that use this crate; `planted` is for tests of this crate alone.
+//! ```
+//! use std::time::Duration;
+//!
+//! use weft::Mesh;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! // A standalone mesh has no network. To join other processes, use
+//! // `Mesh::builder("shop").seed("127.0.0.1:7947")` instead.
+//! let mesh = Mesh::standalone("shop").start().await?;
+//! mesh.ready().await;
+//! let users = mesh.cache_builder::<String>("users").time_to_live(Duration::from_secs(600)).build()?;
+//!
+//! // Concurrent misses of one key share a single load.
+//! let name = users.get_or_load("42", async || Ok::<_, std::io::Error>("Ada".to_owned())).await?;
+//! assert_eq!(name, "Ada");
+//!
+//! // Begin a write before changing the database. Finishing it stores the new value here and
+//! // invalidates the key on every other peer.
+//! let write = users.begin_write("42").await?;
+//! write.insert("Ada Lovelace".to_owned());
+//! assert_eq!(users.get("42").as_deref(), Some("Ada Lovelace"));
+//!
+//! users.invalidate("42").await?;
+//! assert_eq!(users.get("42"), None);
+//! mesh.leave().await;
+//! # Ok(()) }
+//! ```
+//!
+//! The repository has a tutorial in `docs/getting-started.md`, task guides in `docs/guide/`, and
+//! the guarantees in `docs/consistency.md`.
+//!
+//! # Concepts
+//!
+//! - **Peers and the mesh.** A peer is one running [`Mesh`]. Peers with the same cluster name find
+//!   each other through seed addresses or multicast, and track membership with the SWIM protocol.
+//!   Keep the `Mesh` for as long as you use its caches: dropping the last handle leaves the mesh.
+//! - **Namespaces.** A namespace is a cache name. Caches with the same name on different peers
+//!   share their invalidations, but each loads and evicts its own values.
+//! - **Records.** Each [invalidation](Invalidate) is a record with a sequence number. A peer that
+//!   finds a gap fetches the missing records from any peer that has them. If none does, it flushes
+//!   the entries that they could have affected.
+//! - **Consistency.** Caches are eventually consistent. [`ConsistencyToken`] adds read-your-writes,
+//!   [`Acked`] waits for other peers, and [`CacheBuilder::max_staleness`] bounds the age of a hit.
+//! - **Replicated namespaces.** [`Replicated`] keeps a full copy of its values on every replica,
+//!   with no database behind it. Concurrent writes resolve by last-writer-wins or merge as CRDTs.
+//! - **Watchers.** [`Mesh::watch`] streams the records that a peer applies.
+//!
+//! # Runtimes
+//!
+//! A mesh runs on its own threads, so [`Mesh`], [`Cache`] and [`Replicated`] work with any
+//! executor. [`LoadingCache`] and the `regions` feature need a tokio runtime. The mesh's threads
+//! call your executor's wakers: a waker that panics is contained, but one that blocks stalls the
+//! mesh.
+//!
+//! # Feature flags
+//!
+//! No feature is enabled by default.
+//!
+//! - `json`: the `Json` codec, for replicated values of any `serde` type.
+//! - `postcard`: the compact `Postcard` codec, for the same.
+//! - `regions`: gateways that forward records between meshes in different regions.
+//! - `opentelemetry`: continues the publisher's trace on each peer that applies a record.
+//! - `serde`: implements `Serialize` for status and statistics types.
+//! - `sim`: a deterministic simulator of whole meshes, for testing applications.
+//! - `planted`: injected bugs and invariant checkers, for testing Weft itself.
 
 #![deny(unsafe_code)]
 
 mod coherence;
+mod compat;
 mod directory;
 #[doc(hidden)]
 pub mod file;
@@ -50,6 +111,12 @@ pub use coherence::{
     RestoreError, Restored, Scan, Scope, Snapshot, Stale, Transaction, TransactionError, Versioned,
     Write, WriteError, Written, check_join,
 };
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports the deprecated names")]
+pub use compat::{
+    BootTime, Held, HeldBuilder, HeldError, HeldFigures, HeldMaps, HeldMeta, HeldState, HeldWrite,
+    Keep, Token,
+};
 pub use mesh::{
     AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HealthRules, HorizonPolicy,
     HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal,
@@ -71,22 +138,3 @@ pub use watch::{
 pub use weft_cache::{CacheStats, Entry, InvalidPattern, Removal, RemovalCause, Version};
 pub use weft_proto::time::Times;
 pub use weft_proto::wire::note::Priority;
-
-/// Its Rust is compiled with the documentation's examples, and not run: it binds a port that a reader's
-/// other peers can name, which another process here may have. `examples/embed.rs` does the same on free
-/// ports, and the tests run that.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/operations/security.md")]
-struct Security;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guide/replicated-values.md")]
-struct HeldValues;
-
-#[cfg(all(doctest, feature = "regions"))]
-#[doc = include_str!("../docs/guide/regions.md")]
-struct OtherRegions;

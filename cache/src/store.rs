@@ -401,7 +401,8 @@ impl<V: Send + Sync + 'static> Store<V> {
             stats.pushed += shard.counts.pushed;
             stats.replaced += shard.counts.replaced;
         }
-        stats
+        #[expect(deprecated, reason = "fills in the field's earlier name")]
+        CacheStats { inserts: stats.writes, ..stats }
     }
 
     /// Now; exactly, if it decides on what is returned.

@@ -361,6 +361,7 @@ impl Mesh {
             horizon_among_reachable: among_reachable,
             ..metrics
         }
+        .with_deprecated_fields()
     }
 
     /// What became of callers who waited for other regions.

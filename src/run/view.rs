@@ -152,6 +152,7 @@ impl EventLoop {
                         OriginState::Superseded => StreamState::Restarted,
                     },
                     ended: stream.ended,
+                    ..StreamStatus::default()
                 }
             })
             .collect();
@@ -169,6 +170,7 @@ impl EventLoop {
         }));
         streams.sort_by_key(|stream| std::cmp::Reverse((stream.alive, stream.head)));
         streams.truncate(STREAMS_LISTED_MAX);
+        streams.iter_mut().for_each(StreamStatus::fill_deprecated_fields);
         streams
     }
 
@@ -306,6 +308,7 @@ impl EventLoop {
             watchers: self.shared().watchers.watchers() as u64,
             watch_pages: self.io.watchers.pages,
             watch_records_missing: self.io.watchers.missing,
+            ..Metrics::default()
         }
     }
 }

@@ -63,6 +63,8 @@ pub(super) struct Network {
     pub(super) links: Links,
     /// Pairs (from, to) that pass nothing.
     cut: BTreeSet<(usize, usize)>,
+    /// Hosts that receive no multicast.
+    pub(super) without_multicast: BTreeSet<usize>,
     /// Pairs with a smaller MTU or a longer delay than the rest.
     narrow: BTreeMap<(usize, usize), usize>,
     slow: BTreeMap<(usize, usize), Duration>,
@@ -89,6 +91,7 @@ impl Network {
     pub(super) fn mend(&mut self) {
         self.links = Links { multicast: self.links.multicast, ..Links::default() };
         self.cut.clear();
+        self.without_multicast.clear();
         self.narrow.clear();
         self.slow.clear();
     }

@@ -68,3 +68,7 @@ pub use self::pair::Pair;
 #[cfg(feature = "planted")]
 pub use self::planted::Plant;
 pub use self::world::Sim;
+#[cfg(feature = "planted")]
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports a deprecated name")]
+pub use crate::compat::simulator::storm;

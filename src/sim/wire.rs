@@ -103,7 +103,9 @@ impl Wire {
             }
             Destination::Multicast if self.network.links.multicast => {
                 for host in 0..self.hosts.len() {
-                    self.send_to(from, self.addr(host), Via::Multicast, &packet);
+                    if !self.network.without_multicast.contains(&host) {
+                        self.send_to(from, self.addr(host), Via::Multicast, &packet);
+                    }
                 }
             }
             Destination::Multicast => {}

@@ -310,6 +310,18 @@ impl Sim {
         self.wire.network.mend();
     }
 
+    pub(crate) fn block_multicast(&mut self, host: usize, blocked: bool) {
+        if blocked {
+            self.wire.network.without_multicast.insert(host);
+        } else {
+            self.wire.network.without_multicast.remove(&host);
+        }
+    }
+
+    pub(crate) fn resize_socket_buffer(&mut self, at: PeerAt, bytes: usize) {
+        self.processes[at.0].inbox.bytes_max = bytes;
+    }
+
     // Time.
 
     /// Returns the current virtual time. A new simulation starts at 1 s.

@@ -81,6 +81,34 @@ macro_rules! metrics {
             /// Time taken to recover missing records by repair.
             #[cfg_attr(feature = "serde", serde(skip))]
             pub repair_times: Times,
+            #[doc(hidden)]
+            #[deprecated(note = "use `packets.received`")]
+            #[cfg_attr(feature = "serde", serde(skip))]
+            pub packets_in: u64,
+            #[doc(hidden)]
+            #[deprecated(note = "use `packets.sent`")]
+            #[cfg_attr(feature = "serde", serde(skip))]
+            pub packets_out: u64,
+            #[doc(hidden)]
+            #[deprecated(note = "use `packet_bytes.received`")]
+            #[cfg_attr(feature = "serde", serde(skip))]
+            pub packet_bytes_in: u64,
+            #[doc(hidden)]
+            #[deprecated(note = "use `packet_bytes.sent`")]
+            #[cfg_attr(feature = "serde", serde(skip))]
+            pub packet_bytes_out: u64,
+            #[doc(hidden)]
+            #[deprecated(note = "use `socket_calls.received`")]
+            #[cfg_attr(feature = "serde", serde(skip))]
+            pub receive_calls: u64,
+            #[doc(hidden)]
+            #[deprecated(note = "use `socket_calls.sent`")]
+            #[cfg_attr(feature = "serde", serde(skip))]
+            pub send_calls: u64,
+            #[doc(hidden)]
+            #[deprecated(note = "use `directory_drops`")]
+            #[cfg_attr(feature = "serde", serde(skip))]
+            pub directory_sections_dropped: u64,
         }
 
         impl Metrics {
@@ -100,6 +128,7 @@ macro_rules! metrics {
                 families.extend(self.cache_families());
                 families.extend(self.held_families());
                 families.extend(self.times());
+                families.extend(self.deprecated_families(&families));
                 families
             }
         }

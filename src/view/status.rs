@@ -116,6 +116,10 @@ pub struct StreamStatus {
     pub state: StreamState,
     /// Whether every record has been applied and no more are expected.
     pub ended: bool,
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `ended`")]
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub sealed: bool,
 }
 
 /// The multicast group that this peer has joined, and how many members it reaches.

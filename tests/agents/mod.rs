@@ -245,7 +245,8 @@ impl Agent {
         Ok(lines)
     }
 
-    fn request(&self, method: &str, path: &str, body: &str) -> io::Result<String> {
+    /// Returns the body of a successful request, or an error with the status and the body.
+    pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> io::Result<String> {
         self.ask(&mut self.connect()?, method, path, body)
     }
 

@@ -63,7 +63,9 @@ pub(super) async fn publish(
             ApiError::bad_request("message_hex must contain pairs of hexadecimal digits")
         })?,
         _ => {
-            return Err(ApiError::bad_request("exactly one of message and message_hex is required"));
+            return Err(ApiError::bad_request(
+                "exactly one of message and message_hex is required",
+            ));
         }
     };
     published(admin.mesh.publish(&namespace, key, message)).await

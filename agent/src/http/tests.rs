@@ -1,6 +1,7 @@
 //! Tests of responses, errors and limits over real connections.
 
 mod failed;
+mod released;
 mod strangers;
 mod watching;
 
@@ -222,15 +223,15 @@ fn invalidations_are_published_or_refused_as_a_whole() {
         (json!({"namespace": "users", "keys": ["a"], "all": true}), "cannot be combined"),
         (json!({"namespace": "", "all": true}), "not valid"),
         (json!({"namespace": "", "keys": ["a"]}), "not valid"),
-        (json!({"namespace": "users", "keys": ["a", long]}), "at most 65536"),
+        (json!({"namespace": "users", "keys": ["a", long]}), "the limit is 65536"),
         (json!({"namespace": "users", "keys": many}), "at most 10000"),
         (json!({"namespace": "users", "keys_hex": ["0"]}), "keys_hex"),
         (json!({"namespace": "users", "tags": ["a"], "all": true}), "cannot be combined"),
         (json!({"namespace": "users", "keys": ["a"], "tags": [""]}), "1 to 256"),
-        (json!({"namespace": "users", "keys": ["a"], "patterns": ["*"]}), "has to begin with"),
-        (json!({"namespace": "users", "keys": ["a"], "reason": long}), "at most 128"),
+        (json!({"namespace": "users", "keys": ["a"], "patterns": ["*"]}), "must begin with"),
+        (json!({"namespace": "users", "keys": ["a"], "reason": long}), "the limit is 128"),
         (json!({"namespace": "users", "keys": ["a"], "zones": 1}), "require acked"),
-        (json!({"namespace": "users", "keys": ["a"], "only_peers": ["b"]}), "is known"),
+        (json!({"namespace": "users", "keys": ["a"], "only_peers": ["b"]}), "no known peer"),
         (json!({"namespace": "users", "tags": ["a"], "cascade": true}), "cascade"),
         (json!({"namespace": "users", "keys": ["a"], "acked": 0, "timeout_ms": 0}), "zero"),
         (json!({"namespace": "users", "keys": ["a"], "acked": 0, "timeout_ms": 9_999}), "3000"),
@@ -242,7 +243,10 @@ fn invalidations_are_published_or_refused_as_a_whole() {
     let (code, answer) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "tag": 1}));
     assert_eq!(code, 422, "{answer}");
     let (code, answer) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "acked": 1}));
-    assert_eq!((code, &answer["error"]), (503, &json!("1 other peers can't confirm: 0 are live")));
+    assert_eq!(
+        (code, &answer["error"]),
+        (503, &json!("not enough live peers to acknowledge: 1 required, 0 live"))
+    );
     assert_eq!(head(&server), before, "a refused request published something");
 }
 

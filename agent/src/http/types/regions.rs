@@ -118,7 +118,7 @@ impl OperationAnswer {
 }
 
 /// `GET /v1/operations`: see [`weft::OperationStats`].
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OperationsDocument {
     pub(crate) schema: u32,
     pub(crate) pending: u64,
