@@ -9,5 +9,6 @@ mod in_netns;
 #[path = "process/loopback/mod.rs"]
 mod loopback;
 mod netns;
+mod ports;
 #[path = "process/support.rs"]
 mod support;

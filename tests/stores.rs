@@ -4,6 +4,7 @@
 mod follow;
 #[path = "stores/outage.rs"]
 mod outage;
+mod ports;
 #[path = "stores/servers.rs"]
 mod servers;
 #[path = "stores/suite.rs"]

@@ -104,10 +104,11 @@ const LIBRARY: &[Module] = &[
         sees: Sees::Only(&["coherence", "directory", "region"]),
         closed: &[],
     },
+    Module { name: "compat", sees: Sees::Only(&["coherence", "mesh", "sim", "view"]), closed: &[] },
     // Drives the real core and cache, and nothing that waits.
     Module {
         name: "sim",
-        sees: Sees::Only(&["coherence", "peer", "region", "watch"]),
+        sees: Sees::Only(&["coherence", "compat", "peer", "region", "watch"]),
         closed: &[NO_TOKIO],
     },
 ];

@@ -1,7 +1,6 @@
 //! Database servers of the tests' own: each on a port of its own, with its data in a folder that goes with it.
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -68,9 +67,7 @@ impl Server {
         let said = [prepared.stdout, prepared.stderr].concat();
         let said = String::from_utf8_lossy(&said);
         assert!(prepared.status.success(), "{kind:?} can't be set up: {said}");
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = free.local_addr().expect("it has an address").port();
-        drop(free);
+        let port = crate::ports::reserve().port();
         let process = run(kind, &data, port);
         let mut server = Self { kind, folder, port, process };
         server.wait_until_it_answers().await;

@@ -4,7 +4,7 @@
 
 use super::source::{Source, block_end, find_words, is_word, line_at};
 
-/// A file this long has two things to say. Tests do not count.
+/// A file this long has two things to say. Tests and documentation do not count.
 pub(crate) const FILE_LINES_MAX: usize = 600;
 /// A function this long is several.
 pub(crate) const FUNCTION_LINES_MAX: usize = 100;
@@ -24,10 +24,7 @@ pub(crate) fn file_length(source: &Source) -> Vec<String> {
     if lines <= FILE_LINES_MAX {
         return Vec::new();
     }
-    vec![format!(
-        "{}: {lines} lines without tests, at most {FILE_LINES_MAX}: split it",
-        source.path
-    )]
+    vec![format!("{}: {lines} lines of code, at most {FILE_LINES_MAX}: split it", source.path)]
 }
 
 /// Functions stay short enough to see.

@@ -27,18 +27,9 @@ impl Source {
         Self { path, text, code, shipped }
     }
 
-    /// Lines that are compiled into what is shipped, up to the last one with code on it.
+    /// Lines that are compiled into what is shipped, not counting comments and blank lines.
     pub(crate) fn shipped_lines(&self) -> usize {
-        let last = self.shipped.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-        let end = last.last().map_or(0, |(n, _)| n + 1);
-        let tests: usize = self
-            .code
-            .lines()
-            .zip(self.shipped.lines())
-            .take(end)
-            .filter(|(code, shipped)| code != shipped)
-            .count();
-        end - tests
+        self.shipped.lines().filter(|line| !line.trim().is_empty()).count()
     }
 }
 

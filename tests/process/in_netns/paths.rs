@@ -65,10 +65,12 @@ fn two_hosts_that_can_not_send_each_other_records_are_told_and_hold_up_no_writer
     publish(&agents[0], "flood", FLOOD);
     wait_until("both say so", SOON, || {
         warns(&agents[0], "do not reach", &net.hosts()[1])
-            && warns(&agents[1], "do not get here", &net.hosts()[0])
+            && warns(&agents[1], "do not arrive", &net.hosts()[0])
     });
     wait_until("who lacks them is not ready", SOON, || {
-        agents[1].get("/readyz").is_err_and(|error| error.to_string().contains("can't get here"))
+        agents[1]
+            .get("/readyz")
+            .is_err_and(|error| error.to_string().contains("cannot reach this peer"))
     });
     net.hosts().iter().for_each(Host::drop_none);
     wait_for_convergence(&agents, FLOOD as u64, SOON);

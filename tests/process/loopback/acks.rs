@@ -71,7 +71,7 @@ async fn who_has_not_acknowledged_in_time_is_named_and_nothing_is_undone() {
     assert_eq!(missing.iter().map(|missing| &*missing.peer).collect::<Vec<_>>(), ["c"]);
     assert_eq!(users.get("ann"), None);
     let text = waited.unwrap_err().to_string();
-    assert!(text.ends_with("confirmed in time by 1 only; missing: c"), "{text}");
+    assert!(text.ends_with("acknowledgements: 1 received; missing: c"), "{text}");
 }
 
 #[tokio::test]

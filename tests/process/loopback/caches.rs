@@ -1,6 +1,5 @@
 //! What a process holds: memory that returns with the last handle, and a mesh without a network.
 
-use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,8 +92,7 @@ async fn a_million_tags_and_ten_thousand_prefixes_that_nobody_has_leave_everythi
 
 #[tokio::test]
 async fn a_peer_whose_only_seed_is_itself_is_the_first_one() {
-    let free = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-    let addr = free.expect("a free port");
+    let addr = crate::ports::reserve();
     let mesh = start(Mesh::builder("itself").name("one").bind(addr).seed(addr.to_string())).await;
     assert!(timeout(Duration::from_secs(30), mesh.ready()).await.expect("after ten seconds"));
     assert_eq!(mesh.status().warnings, [""; 0]);

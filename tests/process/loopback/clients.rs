@@ -1,6 +1,6 @@
 //! What the clients say when something is not as the operator thinks, and the documented exit codes.
 
-use std::net::{TcpListener, UdpSocket};
+use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -63,7 +63,7 @@ fn a_watcher_says_when_it_listens_and_when_the_agent_left_too_early() {
     assert!(enough.status.success() && text(&enough.stdout).ends_with("a/2 pages all keys\n"));
     assert!(agent.terminate(SOON).success());
     let more = more.wait_with_output().expect("our own child");
-    said(&more, UNREACHABLE, &["gone", "2 of 3 records"]);
+    said(&more, UNREACHABLE, &["lost the connection", "2 of 3 records"]);
     assert!(endless.wait_with_output().expect("our own child").status.success());
 }
 
@@ -127,8 +127,7 @@ fn an_agent_that_takes_nobody_in_holds_no_client_up() {
 
 /// Starts two agents that have each other as seeds, with these flags, and gives the second.
 fn two(first: [&str; 2], second: [&str; 2]) -> [Agent; 2] {
-    let free = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-    let addr = free.expect("a free port");
+    let addr = crate::ports::reserve();
     let spec = loopback_agent("first").with(first[0], first[1]);
     let first = Agent::start(spec.with("--seed", addr));
     let spec = loopback_agent("second").with("--bind", addr).with(second[0], second[1]);
@@ -146,7 +145,7 @@ fn an_invalidation_waits_for_others_to_apply_it_if_that_is_wanted() {
     let done = invalidate(&["--tag", "sale", "--acked", "1", "--zones", "1"]);
     let shown = text(&done.stdout);
     assert!(shown.starts_with("2 published; applied by second after "), "{shown}");
-    let refused = ["2 other peers can't confirm", "1 are live"];
+    let refused = ["not enough live peers", "2 required, 1 live"];
     said(&invalidate(&["--acked", "2"]), AGENT, &refused);
     said(&invalidate(&["--zones", "1"]), USAGE, &["--acked"]);
     agents[1].pause();

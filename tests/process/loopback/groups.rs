@@ -47,6 +47,9 @@ async fn another_peer_drops_the_keys_of_a_group_as_one() {
         move || read(&reader, &shared.0, &shared.1, &shared.2)
     });
     let (source, loads, end) = &*shared;
+    // Fills are per key, not atomic. Each write therefore waits until the reader has filled all
+    // keys, or the reader could see its own partial fill.
+    eventually("the other peer has loaded them", || loads.load(SeqCst) > 0).await;
     for _ in 0..WRITES {
         let before = loads.load(SeqCst);
         let write = writer.begin_write_all(keys()).await.unwrap();

@@ -2,7 +2,6 @@
 
 use std::fs::Permissions;
 use std::io::Read as _;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -150,8 +149,7 @@ fn a_key_file_that_others_can_read_is_refused_and_never_shown() {
 /// What the process that runs this command says until it is told to leave; `meanwhile` gets its
 /// admin address once it answers there.
 fn everything_said(spec: &AgentSpec, meanwhile: impl FnOnce(&str)) -> String {
-    let port = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr();
-    let http = port.expect("it is bound").to_string();
+    let http = crate::ports::reserve().to_string();
     let mut child = spec.clone().with("--http", &http).command().spawn().expect("it runs");
     let mut stderr = child.stderr.take().expect("it is piped");
     let reader = std::thread::spawn(move || {

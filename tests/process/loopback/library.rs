@@ -160,7 +160,9 @@ async fn a_full_queue_refuses_what_will_not_wait_and_loses_nothing_that_it_took(
             break;
         }
     }
-    assert!(refused > 0, "16 places took {taken} records as fast as they could be made");
+    // Whether the loop above fills the queue depends on scheduling. These never fit.
+    let too_many = kept.invalidate_keys((0..17_u8).map(|key| [key])).try_now();
+    assert_eq!(too_many, Err(PublishError::Backpressure));
     // The form that waits gets through.
     meshes[0].invalidate("users", "last").await.unwrap();
     taken += 1;

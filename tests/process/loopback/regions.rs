@@ -191,9 +191,9 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
         let said = say(&other, line);
         assert!(said.starts_with(code) && said.contains(words), "{line}: {said}");
     };
-    says("why -n users ann", "0 it goes to these", "us 1");
-    says("why -n users eu/7", "0 it goes to no other", "`users eu/* =`");
-    says("why -n orders 7", "0 it goes to no other", "no live gateway carries");
+    says("why -n users ann", "0 forwarded to these", "us 1");
+    says("why -n users eu/7", "0 not forwarded", "`users eu/* =`");
+    says("why -n orders 7", "0 not forwarded", "no live gateway forwards");
     for never in [
         "op --wait applied --wait-in ap",
         "invalidate -n users ann --regions uss",

@@ -193,8 +193,8 @@ fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
         (run.status.code(), String::from_utf8(run.stdout).unwrap().trim().to_owned())
     };
     let said = |code, text: &str| (Some(code), text.to_owned());
-    assert_eq!(forget(&agents[0], "b"), said(1, "nothing forgotten: b is live"));
-    assert_eq!(forget(&agents[0], "d"), said(1, "nothing forgotten: d is not known here"));
+    assert_eq!(forget(&agents[0], "b"), said(1, "nothing forgotten: b is alive"));
+    assert_eq!(forget(&agents[0], "d"), said(1, "nothing forgotten: d is not a known peer"));
     drop(agents.pop().unwrap().kill());
     wait_until("the others wait for it", SOON, || {
         agents.iter().all(|agent| {
@@ -206,7 +206,7 @@ fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
         })
     });
     assert_eq!(forget(&agents[0], "c"), said(0, "1 stream forgotten"));
-    let again = said(0, "nothing to forget: c has left or was forgotten before");
+    let again = said(0, "nothing to forget: c has left or was already forgotten");
     assert_eq!(forget(&agents[0], "c"), again);
     wait_until("it was forgotten everywhere", SOON, || agents.iter().all(is_fresh));
 }
