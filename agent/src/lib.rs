@@ -58,7 +58,3 @@ mod http;
 #[cfg(feature = "cli")]
 pub mod journal;
 mod telemetry;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/operations/deployment.md")]
-struct Deployment;

@@ -50,11 +50,6 @@
 
 #![forbid(unsafe_code)]
 
-/// The documentation's Rust is compiled with the examples'.
-#[cfg(all(doctest, feature = "postgres"))]
-#[doc = include_str!("../../docs/guide/stores.md")]
-struct Stores;
-
 mod cache;
 mod calls;
 #[cfg(feature = "file")]

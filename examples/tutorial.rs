@@ -1,0 +1,59 @@
+//! A web service that caches user names. Run three copies, numbered 1 to 3.
+
+use std::error::Error;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::routing::get;
+use tokio::{fs, net::TcpListener};
+use weft::{Cache, Mesh};
+
+type Response = Result<String, (StatusCode, String)>;
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let copy: u8 = std::env::args().nth(1).ok_or("pass a copy number: 1, 2 or 3")?.parse()?;
+    fs::create_dir_all("data").await?;
+
+    // Join the other copies. `mesh` must stay alive for as long as the cache is used.
+    let mesh = Mesh::builder("tutorial")
+        .name(format!("web-{copy}"))
+        .bind(format!("127.0.0.1:795{copy}").parse()?)
+        .seeds(["127.0.0.1:7951", "127.0.0.1:7952", "127.0.0.1:7953"])
+        .start()
+        .await?;
+    mesh.ready().await;
+    let users = mesh.cache_builder("users").time_to_live(Duration::from_secs(600)).build()?;
+
+    let app = Router::new().route("/users/{id}", get(read).put(write)).with_state(users);
+    let listener = TcpListener::bind(format!("127.0.0.1:808{copy}")).await?;
+    println!("web-{copy} is ready at http://{}", listener.local_addr()?);
+    axum::serve(listener, app).await?;
+    Ok(())
+}
+
+async fn read(State(users): State<Cache<String>>, Path(id): Path<u32>) -> Response {
+    let key = id.to_string();
+    // `get_or_load` checks the cache too. This lookup only labels the response.
+    if let Some(name) = users.get(&key) {
+        return Ok(format!("{name} (from the cache)\n"));
+    }
+    let load = async move || fs::read_to_string(format!("data/{id}")).await;
+    let name = users.get_or_load(key, load).await.map_err(failed)?;
+    Ok(format!("{name} (from the database)\n"))
+}
+
+async fn write(State(users): State<Cache<String>>, Path(id): Path<u32>, name: String) -> Response {
+    // Begin before changing the database: if the handler fails, the key is still invalidated.
+    let write = users.begin_write(id.to_string()).await.map_err(failed)?;
+    fs::write(format!("data/{id}"), &name).await.map_err(failed)?;
+    // Cache the new value here, and invalidate the key in every other copy.
+    write.insert(name);
+    Ok("saved\n".to_owned())
+}
+
+fn failed(error: impl Error) -> (StatusCode, String) {
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))
+}
