@@ -1,18 +1,25 @@
 #!/usr/bin/env bash
-# Builds the simulator for long campaigns, for this processor and guided by a profile, and runs it.
+# Runs randomized tests with fresh seeds. CI uses fixed seeds only.
 #
-#   scripts/campaign.sh --seeds 100000          all arguments are those of weft-sim
+#   scripts/campaign.sh --seeds 100000          the simulator; arguments are passed to weft-sim
 #   scripts/campaign.sh regions --seeds 5000
+#   scripts/campaign.sh properties [SEED]       the property and fuzz tests
 #
-# A seed gives the same run as in any other build. The first build takes some minutes, and needs
-# llvm-profdata: rustup component add llvm-tools. Remove target/campaign/weft-sim.profdata for a new profile.
+# The simulator is built for this CPU with profile-guided optimisation; a seed gives the same run
+# in any build. The first build takes several minutes and needs `rustup component add llvm-tools`.
+# Remove target/campaign/weft-sim.profdata to record a new profile.
 #
-# Exit code: that of weft-sim; 2 when a tool is missing.
+# Exits with the status of the tests, or with 2 if a tool is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 case ${1-} in
-  -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 0 ;;
+  -h | --help) sed -n '2,12s/^# \{0,1\}//p' "$0"; exit 0 ;;
+  properties)
+    export PROPTEST_RNG_SEED=${2-$RANDOM$RANDOM$RANDOM}
+    echo "seed: $PROPTEST_RNG_SEED"
+    exec cargo test --locked --lib --test hostile -- --skip prometheus
+    ;;
 esac
 
 host=$(rustc --print host-tuple)
@@ -21,7 +28,7 @@ counts=$PWD/target/campaign/counts
 profile=$PWD/target/campaign/weft-sim.profdata
 sim=target/$host/campaign/weft-sim
 
-# With a target, the flags don't reach macros and build scripts.
+# An explicit target keeps the flags from applying to macros and build scripts.
 build() {
   RUSTFLAGS="--cfg campaign -Ctarget-cpu=native $1" \
     cargo build --locked --profile campaign --target "$host" --package weft-sim
@@ -31,7 +38,7 @@ if [ ! -f "$profile" ]; then
   command -v llvm-profdata > /dev/null || { echo "missing: llvm-profdata; rustup component add llvm-tools" >&2; exit 2; }
   build "-Cprofile-generate=$counts"
   rm -rf "$counts"
-  # Threads would fight over the counters.
+  # Several threads would contend on the profile counters.
   "$sim" --seeds 60 --from 1 --threads 1 > /dev/null
   "$sim" regions --small --seeds 60 --from 1 --threads 1 > /dev/null
   "$sim" regions --seeds 6 --from 1 --threads 1 > /dev/null
@@ -39,7 +46,7 @@ if [ ! -f "$profile" ]; then
 fi
 build "-Cprofile-use=$profile"
 
-# As a batch job, a run is not interrupted each time that it wakes the thread which drops values.
+# Batch scheduling keeps the thread that drops cached values from preempting the simulation.
 if command -v chrt > /dev/null; then
   exec chrt --batch 0 "$sim" "$@"
 fi

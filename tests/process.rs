@@ -1,7 +1,7 @@
-//! Real agents as real processes: on loopback, and in network namespaces of the tests' own.
+//! Tests with real agent processes, on loopback and in network namespaces that the tests create.
 //!
-//! `loopback` needs nothing but this machine; `in_netns` needs root, iproute2 and iptables, and
-//! fails where they are missing. Both names are known to `.config/nextest.toml`.
+//! `loopback` needs no privileges. `in_netns` needs root, iproute2 and iptables, and fails without
+//! them. `.config/nextest.toml` lists the tests that must run alone.
 
 mod agents;
 #[path = "process/in_netns/mod.rs"]

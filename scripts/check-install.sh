@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# Checks that Weft can be installed and used outside the checkout:
+#
+#   1. `cargo package --workspace` succeeds, with verification.
+#   2. `weft demo` passes when installed from the unpacked packages.
+#   3. `weft demo` passes when installed from the repository's git URL.
+#   4. The tutorial's project builds, created with the tutorial's own commands.
+#
+# It checks the last commit. Builds are unoptimised and share target/install-check, to save time.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+repository=$PWD
+export CARGO_TARGET_DIR=$repository/target/install-check CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+git clone --quiet "$repository" "$scratch/weft"
+cd "$scratch/weft"
+
+echo "== package"
+cargo package --workspace --locked
+
+echo "== install from the packages"
+version=$(cargo pkgid weft-mesh | sed 's/.*[@#]//')
+mkdir "$scratch/packages"
+# The crates are in no registry, so the unpacked ones stand in for it.
+patches=()
+for crate in weft-proto weft-cache weft-mesh weft-agent; do
+  tar -xzf "$CARGO_TARGET_DIR/package/$crate-$version.crate" -C "$scratch/packages"
+  [ "$crate" = weft-agent ] || patches+=(--config "patch.crates-io.$crate.path='$scratch/packages/$crate-$version'")
+done
+cd "$scratch"
+cargo install --debug --root from-packages --path "packages/weft-agent-$version" "${patches[@]}"
+from-packages/bin/weft demo
+
+echo "== install from git"
+cargo install --debug --root from-git --locked --git "file://$scratch/weft" weft-agent
+from-git/bin/weft demo
+
+echo "== build the tutorial's project"
+cd weft
+bash -euc "$(sed -n '/^weft_checkout=/,/^cargo add tokio/p' docs/getting-started.md)"
+cp examples/tutorial.rs ../weft-tutorial/src/main.rs
+cargo build --manifest-path ../weft-tutorial/Cargo.toml
+
+echo "all installation checks passed"
