@@ -15,7 +15,6 @@ has() { command -v "$1" > /dev/null; }
 # need COMMAND PACKAGE
 missing=()
 need() { has "$1" || missing+=("$2"); }
-need cc gcc
 need curl curl
 need faketime faketime
 need ip iproute2

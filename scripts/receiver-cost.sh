@@ -26,11 +26,12 @@ case "${1-}" in
 esac
 command -v valgrind > /dev/null || { echo "valgrind is not installed (apt-get install valgrind)" >&2; exit 2; }
 
-cargo build --release --locked --quiet --package weft-sim
+# WEFT_SIM names an optimised build of the simulator, if there already is one.
+[ -n "${WEFT_SIM-}" ] || cargo build --release --locked --quiet --package weft-sim
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 valgrind --tool=callgrind --callgrind-out-file="$out/profile" --toggle-collect='weft::sim::pair::Pair::receive*' \
-  target/release/weft-sim receive --records "$records" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
+  "${WEFT_SIM:-target/release/weft-sim}" receive --records "$records" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
 counted=$(sed -n 's/.*Collected : *//p' "$out/said")
 each=$((counted / records))
 if [ "$profile" = yes ]; then

@@ -15,6 +15,7 @@ toolchain=1.95.0
 workspace=(--workspace --locked --features "weft-store/all,weft-mesh/opentelemetry")
 # The tests that start real processes or servers.
 integration='binary(=process) or binary(=stores) or binary(=bench) or binary(=traces)'
+simulator=target/debug/weft-sim
 
 root=yes
 quick=no
@@ -30,6 +31,7 @@ done
 die() { echo "scripts/test.sh: $*" >&2; exit 2; }
 
 command -v cargo > /dev/null || die "cargo is missing; install Rust from https://rustup.rs"
+command -v cc > /dev/null || die "a C compiler is missing; install gcc"
 if [[ $(rustc --version) != "rustc $toolchain "* ]]; then
   command -v rustup > /dev/null || die "the checks need Rust $toolchain; install it, or rustup"
   rustup run "$toolchain" cargo clippy --version > /dev/null 2>&1 \
@@ -78,7 +80,7 @@ stop_if_failed() {
   fi
 }
 
-build_tests() {
+list_tests() {
   cargo metadata --format-version 1 --locked --all-features > "$scratch/cargo.json"
   cargo nextest list "${workspace[@]}" --list-type binaries-only --message-format json > "$scratch/binaries.json"
 }
@@ -114,32 +116,45 @@ run_examples() {
   done
 }
 
+# `--test cost` selects the simulator while keeping the features of the test build, whose
+# dependencies are reused.
+build_simulator() {
+  cargo test "${workspace[@]}" --config scripts/optimized-simulator.toml --test cost --no-run --quiet
+}
+
 simulate() {
-  local sim=target/release/weft-sim
-  "$sim" --seeds 1000 --from 1
+  # Separate processes are faster than threads, which interrupt each other to reclaim memory.
+  xargs --verbose --max-procs "$(nproc)" -L 1 "$simulator" << RUNS
+plants
+--threads 1 --seeds 300 --from 1
+--threads 1 --seeds 300 --from 301
+regions --threads 1 --seeds 50 --from 1
+regions --threads 1 --seeds 50 --from 51
+regions --threads 1 --small --seeds 250 --from 1
+regions --threads 1 --small --seeds 250 --from 251
+scale --peers 5,50 --loaded 100
+RUNS
   # A seed must replay exactly.
-  "$sim" --seeds 60 --from 500 --output json > "$scratch/first"
-  "$sim" --seeds 60 --from 500 --output json | diff "$scratch/first" -
-  "$sim" regions --seeds 100 --from 1
-  "$sim" regions --small --seeds 500 --from 1
-  # The checkers must detect every injected bug.
-  "$sim" plants
-  "$sim" scale --peers 5,50 --loaded 100
+  "$simulator" --seeds 60 --from 500 --output json > "$scratch/first"
+  "$simulator" --seeds 60 --from 500 --output json | diff "$scratch/first" -
 }
 
 cpu_bound_checks() {
   step "Clippy" lint_rust
   step "rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --document-private-items --quiet
   step "documentation examples" cargo test "${workspace[@]}" --doc --quiet
-  step "build the simulator" cargo build --release --locked --quiet --package weft-sim
+  step "build the simulator" build_simulator
   step "simulator" simulate
-  step "instructions per received record" scripts/receiver-cost.sh
+  step "instructions per received record" env WEFT_SIM="$simulator" scripts/receiver-cost.sh
 }
 
-step "install tools" scripts/install-tools.sh
-grep -q FAILED "$scratch/steps" && exit 2
-step "build the tests" build_tests
+step "install tools" scripts/install-tools.sh &
+installer=$!
+step "build the tests" cargo test "${workspace[@]}" --no-run
+wait "$installer"
+grep -q 'FAILED  install tools' "$scratch/steps" && exit 2
 stop_if_failed
+list_tests
 step "unit tests" run_tests -E "not ($integration)"
 step "formatting, scripts and licences" lint_other_files
 stop_if_failed

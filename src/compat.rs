@@ -189,7 +189,7 @@ impl Metrics {
 pub(crate) mod simulator {
     use std::path::Path;
 
-    use super::{Held, HeldError};
+    use crate::coherence::{Replicated as Held, ReplicatedError as HeldError};
     use crate::sim::{PeerAt, Sim};
 
     #[cfg(feature = "planted")]

@@ -63,7 +63,7 @@ async fn deprecated_tokens_fields_and_metrics_match_their_replacements() {
     let start = |name| Mesh::eventual("old").name(name).bind(([127, 0, 0, 1], 0).into());
     let a = start("a").start().await.unwrap();
     let b = start("b").seed(a.status().addr.to_string()).start().await.unwrap();
-    assert!(b.ready().await);
+    b.wait_for(|status| status.members_alive == 2 && status.joined).await.unwrap();
     let [here, there] = [&a, &b].map(|mesh| mesh.cache::<u8>("users").unwrap());
     assert!(there.reserve("ann").fill(1) && there.reserve("bob").fill(1));
     let token: Token = here.insert_with_token("ann", 2).await.unwrap();

@@ -49,7 +49,7 @@ where
     for (key, value) in expected {
         assert_eq!(values.get(key).expect("it decodes").as_ref(), Some(value), "{key:?}");
     }
-    assert_eq!(values.len(), expected.len());
+    assert_eq!(values.scan("").count(), expected.len());
 }
 
 #[tokio::test]

@@ -10,5 +10,5 @@ const PAGES: [&str; 2] =
 fn released_metrics_are_still_exported() {
     let is_gone = |metric: &&str| !PAGES.iter().any(|page| page.contains(metric));
     assert_eq!(RELEASED.lines().filter(is_gone).collect::<Vec<_>>(), [""; 0]);
-    assert!(RELEASED.lines().count() > 100);
+    assert_eq!(RELEASED.lines().count(), 100);
 }

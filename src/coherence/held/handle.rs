@@ -333,7 +333,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         Ok(Snapshot { opened, noted, hasher: publisher.hasher().clone(), time })
     }
 
-    /// Returns the number of entries in memory. Expired entries may count for a few more seconds.
+    /// Returns the number of entries in memory. Expired entries may count for a few more seconds, and
+    /// a merged value counts once for each peer that wrote it.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.place.space().map.len()
