@@ -259,7 +259,7 @@ fn table(results: &CampaignResults) -> String {
         ("restored", results.restored.to_string()),
         ("lost", results.lost.to_string()),
         ("flushes", results.flushes[1].to_string()),
-        ("flushes of joiners", results.flushes[0].to_string()),
+        ("flushes on joining", results.flushes[0].to_string()),
         ("bound violations", results.bound_violations.to_string()),
         ("tokens broken", results.tokens_broken.to_string()),
         ("stale fills", results.stale_fills.to_string()),

@@ -103,7 +103,8 @@ type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 ///
 /// Awaiting it fails with an [`AckError`]. After [`AckError::Unconfirmed`] and
 /// [`AckError::Interrupted`] the record has been published and is not rolled back. The other
-/// errors mean that the call published nothing.
+/// errors mean that the call published nothing, except that the first of several keys may have been
+/// published before [`AckError::Publish`].
 #[doc(alias("acknowledgement", "quorum"))]
 #[must_use = "await it to wait for acknowledgements; dropping it does not cancel an invalidation"]
 pub struct Acked<'a> {
@@ -161,7 +162,7 @@ impl<'a> Acked<'a> {
     /// is still delivered to them. A zero timeout fails with [`AckError::ZeroTimeout`].
     ///
     /// The same limit applies separately to the wait for capacity in the publish queue. If that
-    /// expires, the call fails with [`PublishError::Backpressure`] and changes nothing.
+    /// expires, the call fails with [`PublishError::Backpressure`] and publishes no further keys.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.patience = timeout;
         self
@@ -176,7 +177,7 @@ impl<'a> Acked<'a> {
     ///
     /// Returns [`AckError::TooFewPeers`], [`AckError::TooFewZones`] or [`AckError::ZeroTimeout`].
     pub fn check(&self) -> Result<(), AckError> {
-        self.check_wanted().inspect_err(|_| self.refusal.set())
+        self.refusal.follow(self.check_wanted())
     }
 
     fn check_wanted(&self) -> Result<(), AckError> {

@@ -227,7 +227,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Sets whether invalidations carry the full key instead of its 64-bit hash. Defaults to
     /// `false`.
     ///
-    /// Enable this if [watchers](crate::Mesh::watch) need to see the keys.
+    /// Enable this if [watchers](crate::Mesh::watch) need to see the keys. A full repair log
+    /// keeps only the hashes of long keys, so a record that arrives by repair may still lack its key.
     pub const fn full_keys(mut self, full_keys: bool) -> Self {
         self.full_keys = full_keys;
         self

@@ -61,8 +61,9 @@ use super::token::ConsistencyToken;
 /// [`cancel_on_drop`](Self::cancel_on_drop) to opt out.
 ///
 /// If the publish queue is full, the drop uses a reserve of up to 1,024 records, at normal
-/// priority. If the reserve is full too, it invalidates the whole namespace on every peer instead.
-/// It blocks the thread only if 256 other namespaces are already waiting for such a flush.
+/// priority. If the reserve is full too, or 32 MiB of keys are queued, it invalidates the whole
+/// namespace instead, on every peer and in every region, regardless of its options and scope. It
+/// blocks the thread only if 256 other namespaces are already waiting for such a flush.
 ///
 /// # Errors
 ///

@@ -10,30 +10,30 @@ use super::error::PublishError;
 use super::queue::Room;
 use weft_cache::sync::contained;
 
-/// How much of a call is to be done at once.
+/// How much of a call one attempt may perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Portion {
     /// All of it, or nothing.
     Whole,
-    /// What there is room for. The call remembers how far it is.
+    /// As much as fits in the queue. The call remembers its progress.
     Some,
 }
 
-/// A call that publishes, once there is room.
+/// A call that needs capacity in the publish queue.
 pub trait Call: Sized {
-    /// What it returns.
+    /// The call's result.
     type Done;
 
-    /// Does it, if there is room.
+    /// Performs the call if the queue has capacity.
     ///
     /// # Errors
-    /// [`PublishError::Backpressure`] if there is none: it can be tried again.
+    /// [`PublishError::Backpressure`] if it has none. The call can be retried.
     fn attempt(&mut self, portion: Portion) -> Result<Self::Done, PublishError>;
 
-    /// Ends when there may be room; `None` where nothing needs any.
+    /// Returns a future that completes when capacity may be free, or `None` without a queue.
     fn room(&self) -> Option<Room>;
 
-    /// Blocks the thread while there is no room.
+    /// Performs the call, blocking the thread while the queue is full.
     fn block(mut self) -> Result<Self::Done, PublishError> {
         let mut room = None;
         loop {

@@ -199,6 +199,9 @@ pub(crate) struct PublishQueue {
     writes_max: usize,
     /// The size of the reserve for dropped invalidations.
     dropped_max: usize,
+    /// Lets the simulator enforce the capacity strictly in runs that drop no invalidation.
+    #[cfg(feature = "sim")]
+    reserve_used: AtomicBool,
     /// Namespaces whose flush from [`push_flush`](Self::push_flush) is still queued.
     flushes: Mutex<BTreeSet<Namespace>>,
     room: Arc<Notify>,
@@ -223,6 +226,8 @@ impl PublishQueue {
         Self {
             lanes: [Lane::new(capacity, reserve), Lane::new(capacity.min(HIGH_RECORDS_MAX), 0)],
             dropped_max,
+            #[cfg(feature = "sim")]
+            reserve_used: AtomicBool::new(false),
             flushes: Mutex::default(),
             text_bytes: CachePadded::new(AtomicUsize::new(0)),
             share: (capacity / WAKE_PART).max(1),
@@ -258,6 +263,8 @@ impl PublishQueue {
         records: usize,
     ) -> Result<Slots<'_>, TryReserveError> {
         let lane = self.writes_lane();
+        #[cfg(feature = "sim")]
+        self.reserve_used.store(true, Relaxed);
         self.take(lane, records, 0, lane.capacity + self.dropped_max)?;
         Ok(Slots { queue: self, lane, left: records })
     }
@@ -534,6 +541,13 @@ impl PublishQueue {
     /// The most there can be, of a normal priority.
     pub(crate) const fn capacity(&self) -> usize {
         self.writes_lane().capacity
+    }
+
+    /// Returns the capacity, plus the reserve once a dropped invalidation has needed it.
+    #[cfg(feature = "sim")]
+    pub(crate) fn limit(&self) -> usize {
+        let reserve = self.dropped_max + FLUSHES_MAX;
+        self.capacity() + if self.reserve_used.load(Relaxed) { reserve } else { 0 }
     }
 }
 

@@ -398,7 +398,7 @@ impl Registry {
         let late = self.housekeeping_late();
         let refused = self.housekeeper.as_ref().is_some_and(Housekeeper::is_refused);
         if refused || late >= LATE_WARNED {
-            let why = if refused { ", since the system has no thread for it" } else { "" };
+            let why = if refused { " because its thread could not be started" } else { "" };
             warnings.push(format!(
                 "cache housekeeping is {} s late{why}: the memory of expired and invalidated \
                  entries is not being reclaimed",

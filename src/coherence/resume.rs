@@ -251,7 +251,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let file = "/var/lib/shop/users";
-    /// let mesh = weft::Mesh::builder("shop").seed("10.0.0.1:7946").resume(file).start().await?;
+    /// let mesh = weft::Mesh::builder("shop").seed("127.0.0.1:7947").resume(file).start().await?;
     /// let users = mesh.cache::<String>("users")?; // Create all caches before restoring any.
     /// match users.restore_from(file, weft::Raw).await {
     ///     Ok(restored) => println!("restored {} users", restored.restored),

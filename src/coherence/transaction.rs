@@ -74,7 +74,7 @@ struct Found(Option<Version>);
 
 impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "it has another version" } else { "it has no value" })
+        f.write_str(if self.0.is_some() { "its version has changed" } else { "it has no value" })
     }
 }
 

@@ -29,7 +29,7 @@ impl Transport for MeshTransport {
         let socket = lock(&self.0).take();
         socket
             .map(|socket| Box::new(socket) as Box<dyn Socket>)
-            .ok_or_else(|| anyhow::anyhow!("the directory's socket is open already"))
+            .ok_or_else(|| anyhow::anyhow!("the metadata gossip socket is already open"))
     }
 }
 
@@ -72,7 +72,7 @@ impl Socket for MeshSocket {
         loop {
             // Safe to cancel: nothing is awaited between taking a message and returning it.
             let Some((from, bytes)) = self.messages.recv().await else {
-                anyhow::bail!("the directory has stopped");
+                anyhow::bail!("metadata gossip has stopped");
             };
             let counters = &self.shared.counters;
             if !guard::admits(&bytes) {

@@ -79,7 +79,7 @@ impl Mesh {
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let mesh = weft::Mesh::builder("shop").seed("10.0.0.1:7946").start().await?;
+    /// let mesh = weft::Mesh::builder("shop").seed("127.0.0.1:7947").start().await?;
     /// assert!(mesh.ready().await, "the mesh stopped before it was ready");
     /// # Ok(()) }
     /// ```

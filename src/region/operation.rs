@@ -358,7 +358,7 @@ impl Wait<'_> {
     /// [`OperationError::NotSentTo`], [`OperationError::NoRegions`], [`OperationError::StaysHere`]
     /// or [`OperationError::TooFewRegions`].
     pub fn check(&self) -> Result<BTreeSet<String>, OperationError> {
-        self.awaited_regions().inspect_err(|_| self.refusal.set())
+        self.refusal.follow(self.awaited_regions())
     }
 
     fn awaited_regions(&self) -> Result<BTreeSet<String>, OperationError> {

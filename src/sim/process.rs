@@ -258,7 +258,7 @@ impl Process {
         let (log, log_max) = self.peer.node.log_bytes();
         assert!(log <= log_max, "log has {log} bytes; the limit is {log_max}");
         assert!(self.peer.node.summary_bytes() <= SUMMARY_BYTES_MAX, "too many summaries");
-        let ([queued, _], capacity) = (self.queue.queued(), self.queue.capacity());
+        let ([queued, _], capacity) = (self.queue.queued(), self.queue.limit());
         assert!(queued <= capacity, "queue has {queued} records; the limit is {capacity}");
         assert!(self.inbox.bytes <= self.inbox.bytes_max, "the socket buffer exceeds its limit");
         for (name, stats) in self.registry.stats() {

@@ -17,7 +17,7 @@ pub enum PresetError {
     Cache(#[from] CacheError),
     /// The Redis URL is invalid or the connection failed.
     #[cfg(feature = "redis")]
-    #[error("failed to connect to Redis")]
+    #[error("failed to connect to Redis: {0}")]
     Redis(#[from] redis::RedisError),
     /// The connection to PostgreSQL failed, or the table could not be created.
     #[cfg(feature = "postgres")]

@@ -112,7 +112,7 @@ fn write_screen(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
 fn horizon(status: &StatusDocument) -> String {
     let horizon = &status.horizon;
     let age = horizon.age_ms.map_or_else(
-        || "nothing proven yet".to_owned(),
+        || "not established yet".to_owned(),
         |age| format!("{}.{:03} s ago", age / 1_000, age % 1_000),
     );
     let among = if horizon.among_reachable { ", among reachable peers" } else { "" };
@@ -137,7 +137,7 @@ fn link_words(link: &Link) -> String {
         (false, true) => "imports",
         (false, false) => "does not import",
     };
-    let others = if *carries_others { "; it carries other namespaces than this peer" } else { "" };
+    let others = if *carries_others { "; the gateways forward different namespaces" } else { "" };
     format!("{region}: {connections} connected, {imports}{behind}{others}")
 }
 
@@ -226,7 +226,7 @@ encryption    off
 multicast     off
 horizon       6.042 s ago (strict, waits for c)
 gateway       listens at 10.1.0.1:7990
-link          us: 2 connected, imports, 0.412 s behind; it carries other namespaces than this peer
+link          us: 2 connected, imports, 0.412 s behind; the gateways forward different namespaces
 link          ap: not connected (no route)
 link          sa: 1 connected, paused
 published     10 records

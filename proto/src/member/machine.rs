@@ -46,7 +46,7 @@ pub enum MemberError {
         max: usize,
     },
     /// The message cannot be decoded.
-    #[error("malformed membership message")]
+    #[error("malformed membership message: {0}")]
     Malformed(#[from] DecodeError),
     /// The sender has this peer's name. The state machine checks for a name conflict.
     #[error("the sender has the same name as this peer")]

@@ -33,6 +33,13 @@ impl Refusal {
         // Relaxed: the wrapping call owns the request, and ownership orders this before the drop.
         self.0.store(true, Relaxed);
     }
+
+    /// Sets the flag if `check` failed, and clears it otherwise: the caller may have relaxed its
+    /// requirements after an earlier failure.
+    pub(crate) fn follow<T, E>(&self, check: Result<T, E>) -> Result<T, E> {
+        self.0.store(check.is_err(), Relaxed);
+        check
+    }
 }
 
 impl OnDrop {

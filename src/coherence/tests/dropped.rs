@@ -103,3 +103,39 @@ async fn rejected_or_cancelled_invalidation_has_no_effect() {
     assert_eq!(users.invalidate("ann").try_now(), Err(PublishError::Backpressure));
     assert_eq!((users.get("ann"), bench.published()), (Some(1), vec![bench.record("bob")]));
 }
+
+#[test]
+fn dropped_invalidation_takes_effect_once_a_later_check_succeeds() {
+    let bench = Bench::with_queue(1);
+    let users = users(&bench);
+    let acked = users.invalidate("ann").acked(0).zones(1);
+    assert!(acked.check().is_err());
+    acked.zones(0).check().unwrap();
+    assert_eq!((users.get("ann"), bench.published()), (None, vec![bench.record("ann")]));
+}
+
+#[test]
+fn dropped_invalidations_of_more_namespaces_than_can_wait_block_and_lose_nothing() {
+    const NAMESPACES: usize = 300;
+    let bench = Bench::with_queue(1);
+    let (registry, publisher) = (&bench.registry, &bench.publisher());
+    let mut namespaces = std::collections::BTreeSet::new();
+    std::thread::scope(|scope| {
+        let dropping = scope.spawn(|| {
+            for name in (0..NAMESPACES).map(|number| number.to_string()) {
+                drop(Invalidate::key(
+                    Target { publisher, registry, space: Named::Name(&name) },
+                    "k",
+                ));
+            }
+        });
+        // One record in the queue, one in the reserve, and 256 flushes.
+        while bench.queue().len() < 258 && !dropping.is_finished() {
+            std::thread::yield_now();
+        }
+        while !dropping.is_finished() || bench.queue().len() > 0 {
+            namespaces.extend(bench.published().into_iter().map(|record| record.namespace));
+        }
+    });
+    assert_eq!(namespaces.len(), NAMESPACES);
+}

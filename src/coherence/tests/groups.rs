@@ -119,7 +119,7 @@ fn a_transaction_whose_condition_does_not_hold_changes_nothing_and_says_what_the
     );
     assert_eq!(
         conflict("ann").to_string(),
-        "transaction conflict on key \"ann\": it has another version"
+        "transaction conflict on key \"ann\": its version has changed"
     );
     let second = version("ann").unwrap();
     let heavy = changes(second).put("dan", 11).commit();

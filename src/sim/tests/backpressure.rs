@@ -41,6 +41,7 @@ fn full_queue_rejects_try_now_and_delivers_what_it_accepted() {
 fn full_queue_delivers_dropped_invalidations_exactly_within_the_reserve() {
     let (mut sim, writer, reader) = mesh();
     (0..2 * QUEUE_RECORDS).for_each(|key| drop(writer.invalidate([key])));
+    sim.check_invariants();
     sim.run_for(Duration::from_secs(10));
     assert_eq!(cached(&reader), Vec::from_iter(2 * QUEUE_RECORDS..KEYS));
 }
@@ -49,6 +50,7 @@ fn full_queue_delivers_dropped_invalidations_exactly_within_the_reserve() {
 fn full_queue_flushes_the_namespace_for_dropped_invalidations_beyond_the_reserve() {
     let (mut sim, writer, reader) = mesh();
     (0..KEYS / 2).for_each(|key| drop(writer.invalidate([key])));
+    sim.check_invariants();
     sim.run_for(Duration::from_secs(10));
     assert_eq!(cached(&reader), [0; 0]);
 }

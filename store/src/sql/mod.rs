@@ -39,7 +39,7 @@ pub enum TableError {
     #[error("invalid table name {0:?}: use only ASCII letters, digits, `_` and `.`")]
     Name(String),
     /// The database is unreachable or returned an error.
-    #[error("failed to open or create the table")]
+    #[error("failed to open or create the table: {0}")]
     Database(#[from] sqlx::Error),
 }
 

@@ -78,7 +78,7 @@ fn caches_without_threads() {
     while write(&cache, "ann") != Written::Clogged {}
     let warnings = || mesh.status().warnings.join("\n");
     let said = warnings();
-    assert!(said.contains("housekeeping") && said.contains("has no thread for it"), "{said}");
+    assert!(said.contains("housekeeping") && said.contains("could not be started"), "{said}");
     assert!(said.contains("no thread to drop removed values"), "{said}");
     let metrics = mesh.metrics();
     assert!(metrics.housekeeping_late > 4 * TTL, "{metrics:?}");
