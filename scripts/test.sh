@@ -140,12 +140,17 @@ RUNS
 }
 
 cpu_bound_checks() {
+  step "build the simulator" build_simulator
+  # Cargo commands wait for each other's lock, but the simulator can use the cores they leave idle.
+  {
+    step "simulator" simulate
+    step "instructions per received record" env WEFT_SIM="$simulator" scripts/receiver-cost.sh
+  } > "$scratch/simulator" &
   step "Clippy" lint_rust
   step "rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --document-private-items --quiet
   step "documentation examples" cargo test "${workspace[@]}" --doc --quiet
-  step "build the simulator" build_simulator
-  step "simulator" simulate
-  step "instructions per received record" env WEFT_SIM="$simulator" scripts/receiver-cost.sh
+  wait $!
+  cat "$scratch/simulator"
 }
 
 step "install tools" scripts/install-tools.sh &
@@ -155,6 +160,14 @@ wait "$installer"
 grep -q 'FAILED  install tools' "$scratch/steps" && exit 2
 stop_if_failed
 list_tests
+if [ "$quick" = no ]; then
+  # Many tests only wait, so the other checks run beside them on idle CPU time, in a process group
+  # that `cleanup` can end.
+  set -m
+  (chrt --idle --pid 0 "$BASHPID" && cpu_bound_checks) > "$scratch/background" 2>&1 < /dev/null &
+  background=$!
+  set +m
+fi
 step "unit tests" run_tests -E "not ($integration)"
 step "formatting, scripts and licences" lint_other_files
 stop_if_failed
@@ -162,12 +175,6 @@ stop_if_failed
 if [ "$quick" = yes ]; then
   step "Clippy" lint_rust
 else
-  # The integration tests mostly wait, so the other checks run beside them on idle CPU time, in a
-  # process group that `cleanup` can end.
-  set -m
-  (chrt --idle --pid 0 "$BASHPID" && cpu_bound_checks) > "$scratch/background" 2>&1 < /dev/null &
-  background=$!
-  set +m
   filter=$integration
   [ "$root" = yes ] || filter="($filter) and not test(/netns/)"
   step "integration tests" run_tests --profile integration -E "$filter"

@@ -104,7 +104,9 @@ async fn a_thousand_callers_at_ten_peers_ask_the_source_once() {
     for failed in fetched("d").await {
         let why = failed.expect_err("it fails").to_string();
         assert!(
-            ["the disk is full", "has just failed"].iter().any(|text| why.contains(text)),
+            ["the disk is full", "recently failed on another peer"]
+                .iter()
+                .any(|text| why.contains(text)),
             "{why}"
         );
     }

@@ -56,7 +56,7 @@ fn released_commands_and_flags_are_accepted() {
 #[test]
 fn released_settings_work_in_a_file_in_the_environment_and_as_flags() {
     let directory = configuration();
-    config(&directory, &["check", "--config", "weft.toml"], &[]);
+    config(&directory, &["check", "weft.toml"], &[]);
     let from_file = config(&directory, &["print", "--config", "weft.toml"], &[]);
 
     let (mut variables, mut flags) = (Vec::new(), vec!["print".to_owned()]);

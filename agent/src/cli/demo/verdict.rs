@@ -254,7 +254,11 @@ impl fmt::Display for Outcome {
         for (name, value, meaning) in [
             ("wrong", self.wrong, "applied invalidations that match nothing published"),
             ("unwatched", self.unwatched, "invalidations that the demo was too slow to record"),
-            ("flushes", self.flushes, "times a peer cleared entries after an unrecoverable gap"),
+            (
+                "flushes",
+                self.flushes,
+                "caches cleared as a precaution; a restarted peer does this once",
+            ),
         ] {
             if value > 0 {
                 fact(name, count(value), meaning)?;
