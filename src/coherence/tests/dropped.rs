@@ -111,7 +111,7 @@ fn dropped_invalidation_takes_effect_once_a_later_check_succeeds() {
     let acked = users.invalidate("ann").acked(0).zones(1);
     assert!(acked.check().is_err());
     acked.zones(0).check().unwrap();
-    assert_eq!((users.get("ann"), bench.published()), (None, vec![bench.record("ann")]));
+    assert_eq!((users.get("ann"), kinds(&bench.published())), (None, vec![RecordKind::Key]));
 }
 
 #[test]
