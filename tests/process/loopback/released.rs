@@ -58,11 +58,17 @@ fn released_settings_work_in_a_file_in_the_environment_and_as_flags() {
     let directory = configuration();
     config(&directory, &["check", "weft.toml"], &[]);
     let from_file = config(&directory, &["print", "--config", "weft.toml"], &[]);
+    let released = fixture("config-print.txt").replace("\nheld", "\nreplicated");
+    for line in released.lines() {
+        assert!(
+            from_file.lines().any(|current| current == line) || line.starts_with('#'),
+            "{line}"
+        );
+    }
 
     let (mut variables, mut flags) = (Vec::new(), vec!["print".to_owned()]);
     for (key, value) in fixture("weft.toml").lines().filter_map(|line| line.split_once(" = ")) {
         let values: Vec<_> = value.split('"').skip(1).step_by(2).collect();
-        assert!(values.iter().all(|value| from_file.contains(value)), "{key}: {from_file}");
         let variable = format!("WEFT_{}", key.to_uppercase().replace('-', "_"));
         variables
             .push((variable, if values.is_empty() { value.to_owned() } else { values.join(",") }));
