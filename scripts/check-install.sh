@@ -6,13 +6,14 @@
 #   3. `weft demo` passes when installed from the repository's git URL.
 #   4. The tutorial's project builds, created with the tutorial's own commands.
 #
-# It checks the last commit. Builds are unoptimised and share target/install-check, to save time.
+# It checks the last commit. Builds are unoptimised, and still take about 20 minutes on two cores.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 repository=$PWD
-export CARGO_TARGET_DIR=$repository/target/install-check CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 scratch=$(mktemp -d)
+# A fresh target directory keeps cargo from verifying against packages of an earlier run.
+export CARGO_TARGET_DIR=$scratch/target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 trap 'rm -rf "$scratch"' EXIT
 git clone --quiet "$repository" "$scratch/weft"
 cd "$scratch/weft"
