@@ -6,7 +6,7 @@
 #   3. `weft demo` passes when installed from the repository's git URL.
 #   4. The tutorial's project builds, created with the tutorial's own commands.
 #
-# It checks the last commit. Builds are unoptimised, and still take about 20 minutes on two cores.
+# It checks the last commit. Builds are unoptimised, and still take about 15 minutes on two cores.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
