@@ -30,6 +30,7 @@ mod keys;
 mod limits;
 mod listen;
 mod metrics;
+mod namespaces;
 mod operations;
 mod read;
 mod records;
@@ -54,8 +55,8 @@ pub(crate) use self::limits::{
     ACK_TIMEOUT_MAX, INVALIDATE_BODY_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_EVERY,
 };
 pub(crate) use self::listen::{Listeners, socket_name};
+pub(crate) use self::namespaces::Namespaces;
 pub(crate) use self::records::{LeaseRequest, MessageRequest};
 pub(crate) use self::router::{Admin, router};
 pub(crate) use self::serve::serve;
 pub(crate) use self::token::BearerToken;
-pub(crate) use self::values::Namespaces;

@@ -15,9 +15,10 @@ use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 use super::error::ApiError;
 use super::guard::Guard;
 use super::limits::{INVALIDATE_BODY_BYTES_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
+use super::namespaces::Namespaces;
 use super::token::BearerToken;
 use super::types::Gate;
-use super::values::{self, Namespaces};
+use super::values;
 use super::{forget, invalidate, keys, metrics, operations, read, records, regions, watch};
 
 /// What the handlers share.
