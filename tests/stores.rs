@@ -5,6 +5,8 @@ mod follow;
 #[path = "stores/outage.rs"]
 mod outage;
 mod ports;
+#[path = "stores/proxy.rs"]
+mod proxy;
 #[path = "stores/servers.rs"]
 mod servers;
 #[path = "stores/suite.rs"]

@@ -1,4 +1,4 @@
-//! Database servers of the tests' own: each on a port of its own, with its data in a folder that goes with it.
+//! Database servers for tests. Each has its own loopback port and temporary data directory.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -28,13 +28,19 @@ pub(crate) struct Server {
     kind: Kind,
     folder: TempDir,
     port: u16,
+    arguments: Vec<String>,
     process: Child,
 }
 
 impl Server {
     pub(crate) async fn start(kind: Kind) -> Self {
+        Self::start_with(kind, &[]).await
+    }
+
+    /// Starts a server with extra command-line arguments, which also apply after a restart.
+    pub(crate) async fn start_with(kind: Kind, arguments: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a folder for the server's data");
-        // Others than root have to get through to what is theirs.
+        // PostgreSQL runs as another user, which must be able to reach its directory.
         let open = fs::Permissions::from_mode(0o755);
         fs::set_permissions(folder.path(), open).expect("our own folder");
         let data = folder.path().join("data");
@@ -68,15 +74,24 @@ impl Server {
         let said = String::from_utf8_lossy(&said);
         assert!(prepared.status.success(), "{kind:?} can't be set up: {said}");
         let port = crate::ports::reserve().port();
-        let process = run(kind, &data, port);
-        let mut server = Self { kind, folder, port, process };
+        let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+        let process = run(kind, &data, port, &arguments);
+        let mut server = Self { kind, folder, port, arguments, process };
         server.wait_until_it_answers().await;
         server
     }
 
-    /// What a client is given.
+    pub(crate) fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Returns the URL for a direct connection.
     pub(crate) fn url(&self) -> String {
-        let port = self.port;
+        self.url_at(self.port)
+    }
+
+    /// Returns the URL for a connection through another loopback port, such as a proxy's.
+    pub(crate) fn url_at(&self, port: u16) -> String {
         match self.kind {
             Kind::Postgres => format!("postgres://weft@127.0.0.1:{port}/postgres"),
             Kind::MariaDb => format!("mysql://root@127.0.0.1:{port}/mysql"),
@@ -84,15 +99,17 @@ impl Server {
         }
     }
 
-    /// Ends it in the middle of whatever it does.
+    /// Kills the server with SIGKILL. Does nothing if it has already been killed.
     pub(crate) fn kill(&mut self) {
         self.process.kill().expect("our own child");
         self.process.wait().expect("our own child");
     }
 
-    /// Starts it again, with the data that it had.
+    /// Kills the server if it is running, and starts it with the same port and data directory.
     pub(crate) async fn restart(&mut self) {
-        self.process = run(self.kind, &self.folder.path().join("data"), self.port);
+        self.kill();
+        let data = self.folder.path().join("data");
+        self.process = run(self.kind, &data, self.port, &self.arguments);
         self.wait_until_it_answers().await;
     }
 
@@ -125,11 +142,11 @@ impl Drop for Server {
     }
 }
 
-fn run(kind: Kind, data: &Path, port: u16) -> Child {
+fn run(kind: Kind, data: &Path, port: u16, arguments: &[String]) -> Child {
     let folder = data.parent().expect("it lies in one");
     let mut command = match kind {
         Kind::Postgres => {
-            // What a killed one leaves behind.
+            // A killed server leaves its lock file behind.
             let _ = fs::remove_file(data.join("postmaster.pid"));
             let mut postgres = postgres("postgres");
             postgres.arg("-D").arg(data).arg("-k").arg(data).args(["-p", &port.to_string()]);
@@ -153,7 +170,8 @@ fn run(kind: Kind, data: &Path, port: u16) -> Child {
     };
     let log = fs::File::create(folder.join("log")).expect("our own folder");
     let log = || Stdio::from(log.try_clone().expect("an open file"));
-    command.current_dir(folder).stdout(log()).stderr(log()).stdin(Stdio::null());
+    command.args(arguments).current_dir(folder);
+    command.stdout(log()).stderr(log()).stdin(Stdio::null());
     command.spawn().expect("the program is there")
 }
 
@@ -168,7 +186,7 @@ fn as_root(command: &mut Command) {
     }
 }
 
-/// PostgreSQL never does. Debian keeps its programs beside the PATH.
+/// PostgreSQL refuses to run as root, and Debian installs its programs outside the `PATH`.
 fn postgres(name: &str) -> Command {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let debian = versions.map(|version| version.path().join("bin").join(name));
@@ -180,7 +198,7 @@ fn postgres(name: &str) -> Command {
     command
 }
 
-/// Where a program is that a package brings.
+/// Finds a program, or panics with the name of the package that provides it.
 fn program(name: &str, package: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
