@@ -12,6 +12,7 @@ use weft_proto::key::{Key, Keyring};
 use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PACKET_BYTES_SAFE};
 
 use super::Mesh;
+use super::readiness::Readiness;
 use crate::coherence::{self, Registry, Scope, Scopes};
 use crate::log;
 use crate::net::{self, AdvertiseError};
@@ -59,6 +60,7 @@ pub struct MeshBuilder {
     bind: SocketAddr,
     advertise: Option<SocketAddr>,
     seeds: Vec<String>,
+    min_members: usize,
     multicast: Option<Multicast>,
     region: String,
     separate_regions: bool,
@@ -99,6 +101,7 @@ impl MeshBuilder {
             bind: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
             advertise: None,
             seeds: Vec::new(),
+            min_members: 1,
             multicast: None,
             region: String::new(),
             separate_regions: false,
@@ -172,6 +175,19 @@ impl MeshBuilder {
     #[must_use]
     pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.seeds.extend(seeds.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sets how many live members, including this peer, it needs to become [ready](Mesh::ready).
+    ///
+    /// Defaults to 1, so a peer with the wrong seeds, key or cluster name becomes ready alone after
+    /// ten seconds. Losing members after the minimum was reached does not make the peer unready.
+    /// A deployment that starts each peer only when the previous one is ready cannot start with a
+    /// minimum above 1.
+    #[doc(alias("quorum", "bootstrap_expect"))]
+    #[must_use]
+    pub const fn min_members(mut self, members: usize) -> Self {
+        self.min_members = members;
         self
     }
 
@@ -417,7 +433,8 @@ impl MeshBuilder {
         net::at_forks(coherence::before_fork, coherence::after_fork, coherence::forked);
         if self.standalone {
             let registry = Arc::new(Registry::new(Horizon::alone()).with_time(self.time));
-            return Ok(Mesh::assemble(None, registry, hasher, cluster, default_name()?, false));
+            let readiness = Readiness::default();
+            return Ok(Mesh::assemble(None, registry, hasher, cluster, default_name()?, readiness));
         }
         let mut registry = Registry::new(Horizon::unproven());
         registry.scopes = Scopes::new(self.scopes.clone());
@@ -429,12 +446,14 @@ impl MeshBuilder {
         if let Some(marks) = &resume {
             registry.resumption().resume(marks.clone());
         }
+        let min_members = self.min_members;
         let mut settings = self.settings(cluster.clone(), &registry)?;
         settings.node.resume = resume;
         let name = settings.node.name.to_string();
         let expects_peers = !settings.seeds.is_empty() || settings.multicast.is_some();
         let running = Running::start(settings, Arc::clone(&registry)).await?;
-        Ok(Mesh::assemble(Some(running), registry, hasher, cluster, name, expects_peers))
+        let readiness = Readiness::new(expects_peers, min_members);
+        Ok(Mesh::assemble(Some(running), registry, hasher, cluster, name, readiness))
     }
 
     fn settings(

@@ -134,18 +134,17 @@ impl Mesh {
         MeshBuilder::new(cluster.into(), true)
     }
 
-    pub(crate) fn assemble(
+    fn assemble(
         running: Option<Running>,
         registry: Arc<Registry>,
         hasher: KeyHasher,
         cluster: ClusterName,
         name: String,
-        expects_peers: bool,
+        readiness: Readiness,
     ) -> Self {
         let started_at = Instant::now();
         let queue = running.as_ref().map(|running| Arc::clone(&running.shared.queue));
         let publisher = Publisher::new(queue, hasher.clone());
-        let readiness = Readiness::new(expects_peers);
         let inner = Inner {
             cluster,
             hasher,

@@ -4,7 +4,8 @@
 //! loses contact can still serve its caches. A peer that assumes it is the first member is ready
 //! too, or a new deployment could never start; for its first minute, evidence of other peers
 //! revokes that. `reached` fails while a live peer's records cannot arrive, directly or through
-//! others. `staying` fails once the peer starts to leave or its event loop fails.
+//! others. `staying` fails once the peer starts to leave or its event loop fails. `members`
+//! exists only if a minimum is configured, and latches once that many members are live.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,7 +25,7 @@ const SURELY_FIRST_MS: u64 = 60_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gate {
-    /// The name of the check: `joined`, `caught-up`, `reached` or `staying`.
+    /// The name of the check: `joined`, `caught-up`, `reached`, `staying` or `members`.
     pub name: &'static str,
     /// Whether the check passes.
     pub open: bool,
@@ -43,6 +44,9 @@ impl Gate {
 pub(super) struct Readiness {
     /// Someone is expected to be there: seeds or a multicast group were given.
     expects_peers: bool,
+    /// Live members needed to become ready, including this peer.
+    min_members: usize,
+    had_min_members: AtomicBool,
     joined: AtomicBool,
     caught_up: AtomicBool,
     leaving: AtomicBool,
@@ -59,6 +63,9 @@ impl Mesh {
     /// | `caught-up` | It has applied the known records of all live members at least once. |
     /// | `reached` | The records of every live member can reach it, directly or through others. |
     /// | `staying` | It is not leaving and its event loop is running. |
+    /// | `members` | Enough members have been live at once. |
+    ///
+    /// `members` is listed only if [`min_members`](crate::MeshBuilder::min_members) is above 1.
     ///
     /// Once another peer has been contacted, `joined` and `caught-up` do not fail again after they
     /// have passed. A partition therefore does not make a peer unready.
@@ -72,8 +79,8 @@ impl Mesh {
     ///
     /// Returns `true` once the peer is ready, or `false` if it leaves the mesh or its event loop
     /// stops first. A peer that has seeds but reaches no other peer assumes after ten seconds that
-    /// it is the first member, and becomes ready alone. To require a minimum number of members, use
-    /// [`wait_for`](Self::wait_for).
+    /// it is the first member, and becomes ready alone. To prevent that, set
+    /// [`min_members`](crate::MeshBuilder::min_members).
     ///
     /// # Examples
     ///
@@ -94,8 +101,8 @@ impl Mesh {
 
 impl Readiness {
     /// `expects_peers`: seeds or a multicast group were given.
-    pub(super) fn new(expects_peers: bool) -> Self {
-        Self { expects_peers, ..Self::default() }
+    pub(super) fn new(expects_peers: bool, min_members: usize) -> Self {
+        Self { expects_peers, min_members, ..Self::default() }
     }
 
     /// From now on the peer is not ready.
@@ -141,12 +148,28 @@ impl Readiness {
             "waiting to learn which records the other peers have".to_owned()
         };
         let not_joined = status.shut_out.as_deref().unwrap_or("no other peer has responded yet");
-        vec![
+        let mut gates = vec![
             Gate::new("joined", joined, not_joined),
             Gate::new("caught-up", caught_up, &behind),
             Gate::new("reached", reached, &blocked),
             Gate::new("staying", staying, going),
-        ]
+        ];
+        gates.extend(self.members_gate(status.members_alive));
+        gates
+    }
+
+    fn members_gate(&self, alive: usize) -> Option<Gate> {
+        let min = self.min_members;
+        if min <= 1 {
+            return None;
+        }
+        if alive >= min {
+            self.had_min_members.store(true, Ordering::Relaxed);
+        }
+        let reason = format!(
+            "{alive} of {min} required members are live; check seeds, key and cluster name"
+        );
+        Some(Gate::new("members", self.had_min_members.load(Ordering::Relaxed), &reason))
     }
 }
 
@@ -168,7 +191,7 @@ mod tests {
     #[test]
     fn gates_latch() {
         let mut status = status(|status| status.members_alive = 1);
-        let readiness = Readiness::new(true);
+        let readiness = Readiness::new(true, 1);
         assert_eq!(open(&readiness.gates(&status)), [false, false, true, true]);
         status.members_alive = 2;
         status.joined = false;
@@ -184,7 +207,7 @@ mod tests {
     #[test]
     fn who_can_not_be_reached_is_ready_only_while_others_pass_records_on() {
         let mut status = status(|status| (status.members_alive, status.joined) = (2, true));
-        let readiness = Readiness::new(true);
+        let readiness = Readiness::new(true, 1);
         let reached = |status: &Status| open(&readiness.gates(status))[2];
         status.unheard = vec!["b".to_owned()];
         assert!(reached(&status), "nothing is missing");
@@ -197,15 +220,26 @@ mod tests {
     }
 
     #[test]
+    fn min_members_holds_back_a_first_peer_and_then_latches() {
+        let mut status = status(|status| status.is_first = true);
+        let readiness = Readiness::new(true, 3);
+        assert_eq!(open(&readiness.gates(&status)), [true, true, true, true, false]);
+        for (alive, is_open) in [(2, false), (3, true), (1, true)] {
+            status.members_alive = alive;
+            assert_eq!(readiness.gates(&status)[4].open, is_open, "{alive} members");
+        }
+    }
+
+    #[test]
     fn a_dead_loop_is_not_ready() {
         let status = status(|status| status.running = false);
-        assert_eq!(open(&Readiness::new(false).gates(&status)), [true, true, true, false]);
+        assert_eq!(open(&Readiness::new(false, 1).gates(&status)), [true, true, true, false]);
     }
 
     #[test]
     fn the_first_peer_stays_ready_as_the_second_comes() {
         let mut status = status(|status| (status.members_alive, status.is_first) = (1, true));
-        let first = Readiness::new(true);
+        let first = Readiness::new(true, 1);
         assert_eq!(open(&first.gates(&status)), [true; 4]);
         (status.members_alive, status.is_first) = (2, false);
         assert_eq!(
@@ -218,7 +252,7 @@ mod tests {
     #[test]
     fn the_first_peer_of_a_fleet_is_ready_while_nothing_tells_of_others() {
         let mut status = status(|status| status.members_alive = 1);
-        let first = Readiness::new(true);
+        let first = Readiness::new(true, 1);
         assert_eq!(open(&first.gates(&status)), [false, false, true, true]);
         status.is_first = true;
         assert_eq!(open(&first.gates(&status)), [true; 4]);
@@ -231,6 +265,6 @@ mod tests {
         assert_eq!(open(&first.gates(&status)), [true; 4]);
         status.is_first = false;
         assert_eq!(open(&first.gates(&status)), [true; 4], "whatever comes later");
-        assert_eq!(open(&Readiness::new(false).gates(&status)), [true; 4]);
+        assert_eq!(open(&Readiness::new(false, 1).gates(&status)), [true; 4]);
     }
 }

@@ -232,6 +232,7 @@ fn builder(config: &AgentConfig, keys: Vec<Key>) -> MeshBuilder {
         .bind(config.bind.value)
         .region(config.region.value.as_str())
         .zone(config.zone.value.as_str())
+        .min_members(config.min_members.value)
         .insecure(config.insecure.value)
         .horizon_policy(config.horizon.value);
     if config.separate_regions.value {

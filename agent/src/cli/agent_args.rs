@@ -111,6 +111,12 @@ pub(super) struct SettingArgs {
     /// line and is also reread periodically.
     #[arg(long, value_name = "SEED", help_heading = "Network")]
     seed: Vec<String>,
+    /// Live members, including this peer, needed to become ready [default: 1]
+    ///
+    /// Without it, a peer that reaches none of its seeds becomes ready alone after 10 s. Losing
+    /// members later does not make the peer unready.
+    #[arg(long, value_name = "COUNT", help_heading = "Network")]
+    min_members: Option<String>,
     /// Multicast group for discovery and delivery [default: off]
     #[arg(long, value_name = "GROUP:PORT", help_heading = "Network")]
     multicast: Option<String>,
@@ -222,6 +228,7 @@ impl SettingArgs {
         layer.flag_text(Setting::Bind, self.bind.as_ref());
         layer.flag_text(Setting::Advertise, self.advertise.as_ref());
         layer.flag_list(Setting::Seed, &self.seed);
+        layer.flag_text(Setting::MinMembers, self.min_members.as_ref());
         layer.flag_text(Setting::Multicast, self.multicast.as_ref());
         layer.flag_list(Setting::MulticastInterface, &self.multicast_interface);
         layer.flag_text(Setting::KeyFile, self.key_file.as_ref());

@@ -60,6 +60,7 @@ pub(crate) struct AgentConfig {
     /// `None`: worked out at start.
     pub(crate) advertise: Sourced<Option<SocketAddr>>,
     pub(crate) seeds: Sourced<Vec<String>>,
+    pub(crate) min_members: Sourced<usize>,
     pub(crate) multicast: Sourced<MulticastConfig>,
     /// Empty: every interface that can multicast.
     pub(crate) multicast_interfaces: Sourced<Vec<String>>,
@@ -103,6 +104,7 @@ impl AgentConfig {
             advertise: from
                 .text_or(Setting::Advertise, None, |text| value::reachable(text).map(Some))?,
             seeds: from.list(Setting::Seed, value::seed)?,
+            min_members: from.text_or(Setting::MinMembers, 1, member_count)?,
             multicast: from.text_or(Setting::Multicast, MulticastConfig::Off, multicast)?,
             multicast_interfaces: from.list(Setting::MulticastInterface, interface)?,
             keys: from.secret(Setting::Key, Setting::KeyFile)?,
@@ -253,6 +255,11 @@ impl AgentConfig {
         }
         Ok(())
     }
+}
+
+fn member_count(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|&count| count > 0);
+    count.ok_or_else(|| "expected a number of members, at least 1 (this peer)".to_owned())
 }
 
 fn label(text: &str) -> Result<Label, String> {

@@ -73,6 +73,7 @@ fn shaped(
     let value = value.get_ref();
     match (setting.shape(), value) {
         (Shape::Text, DeValue::String(text)) => Ok(Raw::Text(text.to_string())),
+        (Shape::Number, DeValue::Integer(number)) => Ok(Raw::Text(number.to_string())),
         (Shape::Switch, DeValue::Boolean(on)) => Ok(Raw::Switch(*on)),
         (Shape::List, DeValue::Array(items)) => {
             let strings = items.iter().map(|item| match item.get_ref() {
@@ -82,6 +83,7 @@ fn shaped(
             Ok(Raw::List(strings.collect::<Result<_, _>>()?))
         }
         (Shape::Text, found) => Err(wrong("a string", found)),
+        (Shape::Number, found) => Err(wrong("an integer", found)),
         (Shape::Switch, found) => Err(wrong("true or false", found)),
         (Shape::List, found) => Err(wrong("an array of strings", found)),
     }

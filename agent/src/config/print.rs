@@ -54,6 +54,9 @@ fn shown(config: &AgentConfig, setting: Setting) -> (Shown, &SettingSource) {
             None => (Shown::WorkedOut("from the bind address"), &config.advertise.origin),
         },
         Setting::Seed => (list(&config.seeds.value), &config.seeds.origin),
+        Setting::MinMembers => {
+            (Shown::Set(config.min_members.value.to_string()), &config.min_members.origin)
+        }
         Setting::Multicast => match config.multicast.value {
             MulticastConfig::Group(group) => (text(&group.to_string()), &config.multicast.origin),
             MulticastConfig::Off => (text("off"), &config.multicast.origin),

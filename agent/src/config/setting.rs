@@ -7,6 +7,8 @@ use std::fmt;
 pub(crate) enum Shape {
     /// One string.
     Text,
+    /// A whole number: an integer in a file, and digits elsewhere.
+    Number,
     /// An array of strings; separated by commas in the environment, repeated as a flag.
     List,
     /// True or false.
@@ -34,6 +36,7 @@ pub(crate) enum Setting {
     LinkKeyFile,
     Log,
     LogFormat,
+    MinMembers,
     Multicast,
     MulticastInterface,
     Name,
@@ -50,7 +53,7 @@ pub(crate) enum Setting {
 
 impl Setting {
     /// Every setting, in the order in which `config print` shows them.
-    pub(crate) const ALL: [Self; 30] = [
+    pub(crate) const ALL: [Self; 31] = [
         Self::Cluster,
         Self::Name,
         Self::Region,
@@ -59,6 +62,7 @@ impl Setting {
         Self::Bind,
         Self::Advertise,
         Self::Seed,
+        Self::MinMembers,
         Self::Multicast,
         Self::MulticastInterface,
         Self::Key,
@@ -104,6 +108,7 @@ impl Setting {
             Self::LinkKeyFile => "link-key-file",
             Self::Log => "log",
             Self::LogFormat => "log-format",
+            Self::MinMembers => "min-members",
             Self::Multicast => "multicast",
             Self::MulticastInterface => "multicast-interface",
             Self::Name => "name",
@@ -143,6 +148,7 @@ impl Setting {
             | Self::Carry
             | Self::Scope => Shape::List,
             Self::Insecure | Self::HttpInsecure | Self::SeparateRegions => Shape::Switch,
+            Self::MinMembers => Shape::Number,
             _ => Shape::Text,
         }
     }

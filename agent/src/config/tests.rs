@@ -221,6 +221,7 @@ separate-regions = false                 # default
 bind = \"127.0.0.1:7946\"                  # default
 # advertise: from the bind address       # default
 seed = [\"a:1\"]                           # WEFT_SEED
+min-members = 1                          # default
 multicast = \"off\"                        # default
 multicast-interface = []                 # default
 # key: none                              # default
@@ -245,6 +246,18 @@ log = \"info\"                             # default
 log-format = \"text\"                      # default
 "
     );
+}
+
+#[test]
+fn min_members_is_a_positive_integer() {
+    let from_file = |value: &str| {
+        let layer = file::parse("f", &format!("min-members = {value}"))?;
+        AgentConfig::resolve(&[&layer]).map(|config| config.min_members.value)
+    };
+    assert_eq!(from_file("3").expect("valid"), 3);
+    assert!(["0", "-1", "2.5", "\"many\""].into_iter().all(|value| from_file(value).is_err()));
+    let config = load(&Layer::default(), env(&[("WEFT_MIN_MEMBERS", "2")]), None).expect("valid");
+    assert_eq!(config.min_members.value, 2);
 }
 
 #[test]
