@@ -4,8 +4,10 @@
 //! end. Callers set a size limit.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
+
+use crate::text::{self, TextError};
 
 /// Opens a regular file for reading, without blocking on another process.
 ///
@@ -27,17 +29,16 @@ pub fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Reads a regular file into a string.
+/// Reads a regular file and [decodes](text::decode) it.
 ///
 /// # Errors
 ///
-/// Fails if the file cannot be [opened](open) or read, is not UTF-8 or exceeds `bytes_max` bytes.
+/// Fails if the file cannot be [opened](open), read or decoded, or exceeds `bytes_max` bytes.
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
-    let mut text = String::new();
-    if open(path)?.take(bytes_max + 1).read_to_string(&mut text)? as u64 > bytes_max {
-        return Err(io::Error::other(format!("the file has more than {bytes_max} bytes")));
-    }
-    Ok(text)
+    text::read_to_string(open(path)?, bytes_max).map_err(|error| match error {
+        TextError::Io(error) => error,
+        error => io::Error::new(io::ErrorKind::InvalidData, error),
+    })
 }
 
 #[cfg(test)]
@@ -50,7 +51,7 @@ mod tests {
         let path = dir.path().join("file");
         std::fs::write(&path, "1234").expect("room");
         assert_eq!(read_text(&path, 4).expect("it fits"), "1234");
-        assert!(read_text(&path, 3).expect_err("too long").to_string().contains("more than 3"));
+        assert!(read_text(&path, 3).expect_err("too long").to_string().contains("limit of 3"));
         assert!(read_text(dir.path(), 4).is_err());
         #[cfg(unix)]
         assert!(read_text(Path::new("/dev/zero"), 4).is_err());

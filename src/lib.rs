@@ -92,6 +92,8 @@ mod region;
 mod run;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[doc(hidden)]
+pub mod text;
 mod trace;
 mod view;
 mod watch;

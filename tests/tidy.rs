@@ -65,7 +65,8 @@ const CACHE_CLOSED: &[(&str, &str)] = &[
 
 /// The library.
 const LIBRARY: &[Module] = &[
-    Module { name: "file", sees: Sees::Only(&[]), closed: &[NO_PROTO, NO_TOKIO] },
+    Module { name: "text", sees: Sees::Only(&[]), closed: &[NO_PROTO, NO_TOKIO] },
+    Module { name: "file", sees: Sees::Only(&["text"]), closed: &[NO_PROTO, NO_TOKIO] },
     Module { name: "log", sees: Sees::Only(&[]), closed: &[NO_PROTO, NO_TOKIO] },
     Module { name: "trace", sees: Sees::Only(&["log"]), closed: &[NO_TOKIO] },
     Module { name: "net", sees: Sees::Only(&["log"]), closed: &[NO_PROTO] },
@@ -83,6 +84,7 @@ const LIBRARY: &[Module] = &[
             "log",
             "net",
             "peer",
+            "text",
             "view",
             "watch",
         ]),
