@@ -1,5 +1,7 @@
 //! Caches over stores, with the servers that they are made for.
 
+#[path = "stores/cluster.rs"]
+mod cluster;
 #[path = "stores/follow.rs"]
 mod follow;
 #[path = "stores/outage.rs"]

@@ -1,0 +1,128 @@
+//! A Redis Cluster of three primaries on loopback.
+
+use std::fs::File;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use redis::aio::MultiplexedConnection;
+use redis::{Client, FromRedisValue, cmd};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+/// The first and last hash slot of each primary.
+const SLOTS: [(u16, u16); 3] = [(0, 5_460), (5_461, 10_922), (10_923, 16_383)];
+
+/// How long the cluster may take to form on a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A running cluster. Dropping it kills the servers and removes their data.
+pub(crate) struct Cluster {
+    nodes: Vec<Node>,
+}
+
+impl Cluster {
+    /// Starts the servers, and waits until each of them reports that all slots are served.
+    pub(crate) async fn start() -> Self {
+        let cluster = Self { nodes: SLOTS.iter().map(|_| Node::start()).collect() };
+        timeout(START_TIMEOUT, cluster.form()).await.expect("the cluster forms");
+        cluster
+    }
+
+    /// Returns the URL of each primary.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        self.nodes.iter().map(Node::url).collect()
+    }
+
+    /// Returns a connection to the primary that serves `key`.
+    pub(crate) async fn primary_of(&self, key: &str) -> MultiplexedConnection {
+        let slot: u16 = self.nodes[0].run(&format!("CLUSTER KEYSLOT {key}")).await;
+        let index = SLOTS.iter().position(|&(_, last)| slot <= last).expect("a valid slot");
+        self.nodes[index].connect().await
+    }
+
+    async fn form(&self) {
+        for (index, (node, (first, last))) in self.nodes.iter().zip(SLOTS).enumerate() {
+            node.run::<()>(&format!("CLUSTER ADDSLOTSRANGE {first} {last}")).await;
+            node.run::<()>(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)).await;
+        }
+        // Introducing every pair is faster than waiting for gossip.
+        for (index, node) in self.nodes.iter().enumerate() {
+            for Node { port, bus_port, .. } in &self.nodes[..index] {
+                node.run::<()>(&format!("CLUSTER MEET 127.0.0.1 {port} {bus_port}")).await;
+            }
+        }
+        for node in &self.nodes {
+            while !node.run::<String>("CLUSTER INFO").await.contains("cluster_state:ok") {
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
+}
+
+struct Node {
+    port: u16,
+    bus_port: u16,
+    process: Child,
+    _directory: TempDir,
+}
+
+impl Node {
+    fn start() -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let [port, bus_port] = [(); 2].map(|()| crate::ports::reserve().port());
+        let log = File::create(directory.path().join("log")).expect("a log file");
+        let mut command = Command::new("redis-server");
+        command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
+        command.args(["--cluster-enabled", "yes", "--cluster-port", &bus_port.to_string()]);
+        command.current_dir(directory.path()).stdin(Stdio::null()).stdout(log);
+        let process = command.spawn().expect("redis-server is installed");
+        Self { port, bus_port, process, _directory: directory }
+    }
+
+    fn url(&self) -> String {
+        format!("redis://127.0.0.1:{}", self.port)
+    }
+
+    async fn connect(&self) -> MultiplexedConnection {
+        let client = Client::open(self.url()).expect("a valid URL");
+        let connecting = async {
+            loop {
+                if let Ok(mut connection) = client.get_multiplexed_async_connection().await {
+                    connection.set_response_timeout(START_TIMEOUT);
+                    return connection;
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(START_TIMEOUT, connecting).await.expect("the node accepts connections")
+    }
+
+    /// Runs a command whose arguments are separated by spaces.
+    async fn run<T: FromRedisValue>(&self, line: &str) -> T {
+        let mut words = line.split(' ');
+        let mut command = cmd(words.next().expect("a command"));
+        command.arg(words.collect::<Vec<_>>());
+        let reply = command.query_async(&mut self.connect().await).await;
+        reply.unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[tokio::test]
+async fn cluster_fixture_serves_keys_on_every_primary() {
+    let cluster = Cluster::start().await;
+    assert_eq!(cluster.urls().len(), 3);
+    // These keys hash to one primary each.
+    for key in ["b", "c", "a"] {
+        let mut primary = cluster.primary_of(key).await;
+        cmd("SET").arg(key).arg(1).exec_async(&mut primary).await.expect("it owns the slot");
+        assert_eq!(cmd("DBSIZE").query_async(&mut primary).await, Ok(1));
+    }
+}
