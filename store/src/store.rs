@@ -69,10 +69,16 @@ pub trait Store: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Option<Stored>>, StoreError>> + Send;
 
     /// Applies all changes atomically. Each key appears at most once in `changes`.
+    ///
+    /// A cache starts the next write of a key only after this future has completed. A write that
+    /// has failed must therefore never be applied after a later write of the same key, even if its
+    /// request was still in the network. The future should complete in bounded time, unless
+    /// [`fences_writes`](Self::fences_writes) allows the cache to cancel it.
     fn write(&self, changes: &[Change]) -> impl Future<Output = Result<(), StoreError>> + Send;
 
     /// Returns a page of about `limit` entries whose keys start with `prefix`.
     ///
+    /// A page may be shorter, or empty, and should be cut short when its values are large.
     /// `from` is `None` for the first page, and then the previous page's [`Page::next`]. A key that
     /// exists throughout the scan must appear at least once, and may appear twice.
     fn scan(
@@ -87,5 +93,30 @@ pub trait Store: Send + Sync + 'static {
     /// The default does nothing, which suits stores that remove expired values themselves.
     fn sweep(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
         async { Ok(()) }
+    }
+
+    /// Returns `true` if dropping a [`write`](Self::write) future is safe: the dropped write is
+    /// applied before any later write of its keys, or never.
+    ///
+    /// A cache cancels the timed-out writes of such a store. By default it lets them run, and their
+    /// keys cannot be written until they complete.
+    fn fences_writes(&self) -> bool {
+        false
+    }
+
+    /// Waits until no write that has already failed or been dropped can still be applied.
+    ///
+    /// A cache calls this before it invalidates the keys of writes with an unknown outcome, and
+    /// retries after a transient error. The default returns immediately.
+    fn settle_writes(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Returns a name for the data that this handle writes to, such as a server address and table.
+    ///
+    /// All caches of a process whose stores return the same name keep their writes to each key in
+    /// order. By default, only the caches of one namespace in one mesh do.
+    fn write_scope(&self) -> Option<String> {
+        None
     }
 }
