@@ -4,6 +4,10 @@
 mod cluster;
 #[path = "stores/follow.rs"]
 mod follow;
+#[path = "stores/follow_redis.rs"]
+mod follow_redis;
+#[path = "stores/followers.rs"]
+mod followers;
 #[path = "stores/outage.rs"]
 mod outage;
 mod ports;

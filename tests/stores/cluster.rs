@@ -18,12 +18,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A running cluster. Dropping it kills the servers and removes their data.
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
+    replicas: Vec<Node>,
 }
 
 impl Cluster {
     /// Starts the servers, and waits until each of them reports that all slots are served.
     pub(crate) async fn start() -> Self {
-        let cluster = Self { nodes: SLOTS.iter().map(|_| Node::start()).collect() };
+        let nodes = SLOTS.iter().map(|_| Node::start()).collect();
+        let cluster = Self { nodes, replicas: Vec::new() };
         timeout(START_TIMEOUT, cluster.form()).await.expect("the cluster forms");
         cluster
     }
@@ -40,6 +42,25 @@ impl Cluster {
         self.nodes[index].connect().await
     }
 
+    /// Adds a replica of the primary with `index`, and returns its URL once all nodes know it.
+    pub(crate) async fn add_replica(&mut self, index: usize) -> String {
+        let replica = Node::start();
+        let joining = async {
+            let id: String = replica.run("CLUSTER MYID").await;
+            let primary: String = self.nodes[index].run("CLUSTER MYID").await;
+            for node @ Node { port, bus_port, .. } in &self.nodes {
+                replica.run::<()>(&format!("CLUSTER MEET 127.0.0.1 {port} {bus_port}")).await;
+                node.until_contains("CLUSTER NODES", &id).await;
+            }
+            replica.until_contains("CLUSTER INFO", "cluster_state:ok").await;
+            replica.run::<()>(&format!("CLUSTER REPLICATE {primary}")).await;
+        };
+        timeout(START_TIMEOUT, joining).await.expect("the replica joins");
+        let url = replica.url();
+        self.replicas.push(replica);
+        url
+    }
+
     async fn form(&self) {
         for (index, (node, (first, last))) in self.nodes.iter().zip(SLOTS).enumerate() {
             node.run::<()>(&format!("CLUSTER ADDSLOTSRANGE {first} {last}")).await;
@@ -52,9 +73,7 @@ impl Cluster {
             }
         }
         for node in &self.nodes {
-            while !node.run::<String>("CLUSTER INFO").await.contains("cluster_state:ok") {
-                sleep(Duration::from_millis(20)).await;
-            }
+            node.until_contains("CLUSTER INFO", "cluster_state:ok").await;
         }
     }
 }
@@ -95,6 +114,12 @@ impl Node {
             }
         };
         timeout(START_TIMEOUT, connecting).await.expect("the node accepts connections")
+    }
+
+    async fn until_contains(&self, command: &str, text: &str) {
+        while !self.run::<String>(command).await.contains(text) {
+            sleep(Duration::from_millis(20)).await;
+        }
     }
 
     /// Runs a command whose arguments are separated by spaces.

@@ -1,88 +1,38 @@
-//! Three processes' worth of listeners at one database, one of which ends.
+//! `follow_postgres` against a real server: election, restart, failover and silent connections.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use redis::AsyncCommands as _;
 use sqlx::PgPool;
-use sqlx::postgres::PgListener;
-use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
-use weft::{Cache, Mesh};
-use weft_store::{follow_postgres, follow_redis};
+use sqlx::postgres::{PgListener, PgPoolOptions};
+use tokio::time::sleep;
 
+use crate::followers::{
+    Follower, fill, is_cached, issued, peers, peers_with, settle, until, until_gone,
+};
+use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
 const CHANGES: usize = 10_000;
 
-struct Peer {
-    mesh: Mesh,
-    cache: Cache<usize>,
-    follows: JoinHandle<()>,
+/// Longer than an election, which must not start before the follower listens.
+const OUTAGE: Duration = Duration::from_secs(7);
+
+async fn notify(pool: &PgPool, key: usize) {
+    let notify = sqlx::query("SELECT pg_notify('users', $1)").bind(key.to_string());
+    notify.execute(pool).await.expect("the server runs");
 }
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
-}
-
-/// Three peers with a cache, each of which listens.
-async fn peers(follow: impl Fn(Mesh) -> JoinHandle<()>) -> Vec<Peer> {
-    let mut peers: Vec<Peer> = Vec::new();
-    for name in ["one", "two", "three"] {
-        let mesh =
-            Mesh::builder("shop").name(name).bind("127.0.0.1:0".parse().expect("an address"));
-        let seed = peers.first().map(|first| first.mesh.status().addr.to_string());
-        let mesh = match seed {
-            Some(seed) => mesh.seed(&seed),
-            None => mesh,
-        };
-        let mesh = mesh.start().await.expect("a free port");
-        let cache = mesh.cache_builder("users").stale_while_revalidate(true);
-        let cache: Cache<usize> = cache.build().expect("a valid cache");
-        let follows = follow(mesh.clone());
-        peers.push(Peer { mesh, cache, follows });
-    }
-    for peer in &peers {
-        peer.mesh.wait_for(|status| status.members_alive == 3).await;
-    }
-    peers
-}
-
-async fn issued(peers: &[Peer]) -> u64 {
-    for peer in peers {
-        peer.mesh.refresh().await;
-    }
-    peers.iter().map(|peer| peer.mesh.metrics().records_issued).sum()
-}
-
-/// Has all peers hold `keys`.
-fn fill(peers: &[Peer], keys: RangeInclusive<usize>) {
-    for peer in peers {
-        for key in keys.clone() {
-            assert!(peer.cache.reserve(key.to_string()).fill(key));
-        }
-    }
-}
-
-async fn until_gone(peers: &[Peer], keys: RangeInclusive<usize>) {
-    let is_gone = |key: usize| peers.iter().all(|peer| peer.cache.get(key.to_string()).is_none());
-    until("all are gone", async || keys.clone().all(is_gone)).await;
+fn lazy_pool(url: &str) -> PgPool {
+    PgPool::connect_lazy(url).expect("a valid URL")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_change_is_published_once_and_none_is_lost_with_who_listened() {
+async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
     let database = Server::start(Kind::Postgres).await;
     let pool = PgPool::connect(&database.url()).await.expect("it runs");
-    let peers = peers(|mesh| {
-        let pool = pool.clone();
-        tokio::spawn(async move { follow_postgres(&mesh, "users", &pool, "users").await })
-    })
-    .await;
+    let peers = peers(3).await;
+    let followers: Vec<Follower> = peers.iter().map(|peer| peer.follow_postgres(&pool)).collect();
     let change = async |keys: RangeInclusive<usize>| {
         let [first, last] =
             [*keys.start(), *keys.end()].map(|key| i32::try_from(key).expect("small"));
@@ -96,7 +46,7 @@ async fn each_change_is_published_once_and_none_is_lost_with_who_listened() {
     })
     .await;
 
-    // Nobody can know what happened before, so the first to publish begins with everything, softly.
+    // Earlier changes are unknown, so the first publisher invalidates the whole namespace.
     fill(&peers, 0..=0);
     change(0..=0).await;
     until_gone(&peers, 0..=0).await;
@@ -108,54 +58,113 @@ async fn each_change_is_published_once_and_none_is_lost_with_who_listened() {
     until_gone(&peers, 1..=CHANGES).await;
     assert_eq!(issued(&peers).await - before, u64::try_from(CHANGES).expect("it is small"));
 
-    // The one who publishes ends in the middle. The others have heard of it by its third beat.
+    // The publisher exits midway. The standbys know its progress from its third heartbeat on.
     let listen = "SELECT query FROM pg_stat_activity WHERE query ILIKE 'listen%' LIMIT 1";
     let listen: String = sqlx::query_scalar(listen).fetch_one(&pool).await.expect("it runs");
-    let turns = listen.split('"').find(|name| name.starts_with("weft:")).expect("their channel");
-    let mut beats = PgListener::connect_with(&pool).await.expect("it runs");
-    beats.listen(turns).await.expect("it runs");
+    let channel = listen.split('"').find(|name| name.starts_with("weft:")).expect("their channel");
+    let mut heartbeats = PgListener::connect_with(&pool).await.expect("it runs");
+    heartbeats.listen(channel).await.expect("it runs");
     for _ in 0..3 {
-        beats.recv().await.expect("it runs");
+        heartbeats.recv().await.expect("it runs");
     }
     fill(&peers, 1..=CHANGES);
-    let publishes = peers.iter().max_by_key(|peer| peer.mesh.metrics().records_issued);
-    let publishes = publishes.expect("there are three");
+    let publisher = (0..3).max_by_key(|&index| peers[index].mesh.metrics().records_issued);
+    let publisher = &followers[publisher.expect("there are three")];
     for part in 0..10 {
         change(part * CHANGES / 10 + 1..=(part + 1) * CHANGES / 10).await;
         if part == 4 {
-            publishes.follows.abort();
+            publisher.stop();
         }
     }
     until_gone(&peers, 1..=CHANGES).await;
     for peer in &peers {
         let untouched = peer.cache.get((CHANGES + 1).to_string());
-        assert_eq!(untouched, Some(CHANGES + 1), "nothing else went");
+        assert_eq!(untouched, Some(CHANGES + 1), "other keys stay cached");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_others_change_in_redis_goes_from_all_caches() {
-    let database = Server::start(Kind::Redis).await;
-    let client = redis::Client::open(database.url()).expect("a valid address");
-    let mut connection = client.get_multiplexed_async_connection().await.expect("it runs");
-    let config = redis::cmd("CONFIG").arg("SET").arg("notify-keyspace-events").arg("KA").to_owned();
-    config.exec_async(&mut connection).await.expect("it runs");
-    let peers = peers(|mesh| {
-        let client = client.clone();
-        tokio::spawn(async move { follow_redis(&mesh, "users", &client, 0, "users:").await })
-    })
-    .await;
-    until("all three listen", async || {
-        let clients = redis::cmd("CLIENT").arg("LIST").arg("TYPE").arg("PUBSUB").to_owned();
-        let clients: String = clients.query_async(&mut connection.clone()).await.expect("it runs");
-        // Each has a channel and a pattern.
-        clients.lines().filter(|client| client.contains(" sub=1 psub=1 ")).count() == 3
-    })
-    .await;
-    fill(&peers, 0..=99);
-    for key in 0..=98 {
-        let _: () = connection.set(format!("users:{key}"), "new").await.expect("it runs");
-        let _: () = connection.set(format!("other:{key}"), "new").await.expect("it runs");
+async fn follow_postgres_catches_up_after_restart_and_not_before() {
+    let mut database = Server::start(Kind::Postgres).await;
+    let (peers, pool) = (peers(1).await, lazy_pool(&database.url()));
+    let follower = peers[0].follow_postgres(&pool);
+    settle(&peers, async |key| notify(&pool, key).await).await;
+
+    fill(&peers, 1..=1);
+    database.kill();
+    follower.until_logged("WARN").await;
+    sleep(OUTAGE).await;
+    assert!(is_cached(&peers, 1), "the cache keeps serving while the server is down");
+
+    database.restart().await;
+    fill(&peers, 2..=2);
+    notify(&pool, 2).await;
+    until_gone(&peers, 1..=2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_postgres_is_independent_of_the_pool() {
+    let database = Server::start(Kind::Postgres).await;
+    let (peers, writer) = (peers(1).await, lazy_pool(&database.url()));
+    let pool = PgPoolOptions::new().max_connections(1).connect_lazy(&database.url());
+    let pool = pool.expect("a valid URL");
+    let occupied = pool.acquire().await.expect("the server runs");
+    let follower = peers[0].follow_postgres(&pool);
+    settle(&peers, async |key| notify(&writer, key).await).await;
+
+    drop(occupied);
+    sqlx::query("SELECT 1").execute(&pool).await.expect("the follower leaves the pool alone");
+    assert!(!follower.has_logged("WARN"), "{follower:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_postgres_invalidates_while_the_network_is_silent() {
+    let database = Server::start(Kind::Postgres).await;
+    let proxy = Proxy::start(database.port()).await;
+    let (peers, writer) = (peers(1).await, lazy_pool(&database.url()));
+    let follower = peers[0].follow_postgres(&lazy_pool(&database.url_at(proxy.port())));
+    settle(&peers, async |key| notify(&writer, key).await).await;
+
+    proxy.silence();
+    fill(&peers, 1..=1);
+    notify(&writer, 1).await;
+    until_gone(&peers, 1..=1).await;
+    assert!(follower.has_logged("WARN"));
+
+    proxy.admit_new();
+    settle(&peers, async |key| notify(&writer, key).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_postgres_leaves_a_server_that_became_read_only() {
+    let (old, new) = (Server::start(Kind::Postgres).await, Server::start(Kind::Postgres).await);
+    let proxy = Proxy::start(old.port()).await;
+    let (peers, old_pool, new_pool) =
+        (peers(1).await, lazy_pool(&old.url()), lazy_pool(&new.url()));
+    let _follower = peers[0].follow_postgres(&lazy_pool(&old.url_at(proxy.port())));
+    settle(&peers, async |key| notify(&old_pool, key).await).await;
+
+    proxy.redirect(new.port());
+    fill(&peers, 1..=1);
+    notify(&new_pool, 1).await;
+    for fence in ["ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()"]
+    {
+        sqlx::raw_sql(fence).execute(&old_pool).await.expect("the server runs");
     }
-    until_gone(&peers, 0..=98).await;
+    until_gone(&peers, 1..=1).await;
+    settle(&peers, async |key| notify(&new_pool, key).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_postgres_loses_nothing_through_a_small_publish_queue() {
+    let database = Server::start(Kind::Postgres).await;
+    let peers = peers_with(2, |mesh| mesh.queue_capacity(16)).await;
+    let pool = lazy_pool(&database.url());
+    let _follower = peers[0].follow_postgres(&pool);
+    settle(&peers, async |key| notify(&pool, key).await).await;
+
+    fill(&peers, 1..=2_000);
+    let notify = "SELECT pg_notify('users', i::text) FROM generate_series(1, 2000) AS i";
+    sqlx::query(notify).execute(&pool).await.expect("the server runs");
+    until_gone(&peers, 1..=2_000).await;
 }

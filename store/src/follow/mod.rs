@@ -1,138 +1,92 @@
 //! Change data capture: turns database notifications into invalidations.
 //!
-//! Several processes can listen to one database. `turns` elects the one that publishes and handles
-//! failover; `postgres` and `redis` implement the database protocols.
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `feed` | What a database adapter provides; `postgres` and `redis` implement it |
+//! | `session` | One subscription: receives events, proves that they arrive, and publishes them |
+//! | `election` | Chooses the follower that publishes, and handles failover |
+//! | `health` | Warns and invalidates while a follower has no proof that events arrive |
+//! | `publish` | Publishes an invalidation within a deadline |
 
+mod election;
+mod feed;
+mod health;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod publish;
 #[cfg(feature = "redis")]
 mod redis;
-mod turns;
+mod session;
+#[cfg(test)]
+mod tests;
 
-use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use weft::{AckError, Invalidate, Mesh, PublishError};
+use tokio::time::{Instant, sleep_until};
+use weft::Mesh;
 
+use self::feed::Feed;
+use self::health::Health;
 #[cfg(feature = "postgres")]
 pub use self::postgres::follow_postgres;
+use self::publish::Publisher;
 #[cfg(feature = "redis")]
 pub use self::redis::follow_redis;
-use self::turns::{Beat, Heard, Next, Turns};
 
-/// What was heard and waits; beyond it the database waits, or ends the connection.
-const WAITING_MAX: usize = 10_000;
+/// The minimum time between two connection attempts.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long others may take to confirm, and how soon a lost connection is made again.
-const PATIENCE: Duration = Duration::from_secs(1);
-
-/// A connection on which a database tells of changes.
-trait Feed {
-    type Error: fmt::Display;
-
-    /// Hears until the connection is lost.
-    async fn hear(&self, heard: mpsc::Sender<Heard>) -> Result<(), Self::Error>;
-
-    /// Tells all who listen.
-    async fn tell(&self, beat: Beat) -> Result<(), Self::Error>;
-}
-
-/// Where followers of one feed find each other: another cluster, namespace or `feed` has other turns. Short enough for any name, and
-/// the same in each version.
-fn turns_of(mesh: &Mesh, namespace: &str, feed: &[u8]) -> String {
-    let parts = [mesh.cluster().as_bytes(), namespace.as_bytes(), feed];
-    // FNV-1a.
-    let bytes = parts.iter().flat_map(|part| part.iter().copied().chain([0]));
-    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    format!("weft:{hash:016x}")
-}
-
-/// Invalidates what `feed` tells of, until the mesh was left.
-async fn follow(feed: impl Feed, mesh: &Mesh, namespace: &str) {
-    // A number that no other process has, by the standard library's randomness.
-    let me = RandomState::new().build_hasher().finish();
-    let following = async {
+/// Invalidates the keys that `feed` reports, until this peer leaves the mesh.
+///
+/// With `catch_up`, the follower invalidates the namespace as soon as it listens. Otherwise it
+/// does so only if the election finds no other follower that has been listening.
+async fn follow(feed: impl Feed, mesh: &Mesh, namespace: &str, catch_up: bool) {
+    let publisher = Publisher { mesh, namespace };
+    let health = Health::new(publisher, feed.address(), catch_up);
+    let sessions = async {
         loop {
-            let (heard, waiting) = mpsc::channel(WAITING_MAX);
-            let ended = tokio::select! {
-                ended = feed.hear(heard) => ended.map_err(|error| error.to_string()),
-                ended = take_turns(&feed, mesh, namespace, waiting, Turns::new(me)) => ended,
-            };
-            let why = ended.err().unwrap_or_else(|| "connection lost".to_owned());
-            tracing::warn!(
-                namespace,
-                why,
-                "not receiving database change notifications; reconnecting"
-            );
-            sleep(PATIENCE).await;
+            let next_attempt = Instant::now() + RECONNECT_INTERVAL;
+            let Err(fault) = session::run(&feed, publisher, &health).await;
+            health.disconnected(fault);
+            sleep_until(next_attempt).await;
         }
     };
     tokio::select! {
-        () = following => {}
+        () = sessions => {}
+        () = health.supervise() => {}
         () = mesh.closed() => {}
     }
 }
 
-/// Publishes what is heard, when it is this process's turn, until the connection is lost or does not work.
-async fn take_turns(
-    feed: &impl Feed,
-    mesh: &Mesh,
-    namespace: &str,
-    mut waiting: mpsc::Receiver<Heard>,
-    mut turns: Turns,
-) -> Result<(), String> {
-    let began = Instant::now();
-    let mut ticks = interval(turns::BEAT_EVERY / 4);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            heard = waiting.recv() => match heard {
-                Some(heard) => turns.hear(heard, began.elapsed()),
-                None => return Ok(()),
-            },
-            _ = ticks.tick() => {}
-        }
-        // Then it is their turn to be published.
-        for _ in 0..turns::KEYS {
-            let Ok(heard) = waiting.try_recv() else { break };
-            turns.hear(heard, began.elapsed());
-        }
-        if waiting.is_empty() && turns.is_deaf(began.elapsed()) {
-            return Err("the database did not deliver this follower's own heartbeat".to_owned());
-        }
-        while let Some(next) = turns.next(began.elapsed()) {
-            let is_shared = match next {
-                Next::Missed => publish(|| mesh.invalidate_all(namespace).soft()).await,
-                Next::All => publish(|| mesh.invalidate_all(namespace)).await,
-                Next::Keys(keys) => publish(|| mesh.invalidate_keys(namespace, &keys)).await,
-                Next::Beat(beat) => {
-                    feed.tell(beat).await.map_err(|error| error.to_string())?;
-                    continue;
-                }
-            };
-            turns.published(is_shared.map_err(|error| error.to_string())?);
-        }
+/// The inputs to the name of a heartbeat channel. Followers with equal inputs elect one publisher.
+#[derive(Clone)]
+struct ChannelName {
+    /// An FNV-1a hash, which is short enough for any database and the same in every release.
+    hash: u64,
+}
+
+impl ChannelName {
+    fn new(mesh: &Mesh, namespace: &str, source: &[u8]) -> Self {
+        let name = Self { hash: 0xcbf2_9ce4_8422_2325 };
+        let name = name.with(mesh.cluster()).with(namespace).with(source);
+        // A publisher's invalidations may not be forwarded to other regions.
+        let region = mesh.status().region;
+        if region.is_empty() { name } else { name.with(region) }
+    }
+
+    fn with(self, part: impl AsRef<[u8]>) -> Self {
+        let bytes = part.as_ref().iter().copied().chain([0]);
+        let mix = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        Self { hash: bytes.fold(self.hash, mix) }
+    }
+
+    fn finish(self) -> String {
+        format!("weft:{:016x}", self.hash)
     }
 }
 
-/// Returns whether another peer has it too: what only this process knows would go with it.
-async fn publish<'a, K: AsRef<[u8]> + Send + 'a>(
-    invalidate: impl Fn() -> Invalidate<'a, K>,
-) -> Result<bool, PublishError> {
-    loop {
-        match invalidate().acked(1).timeout(PATIENCE).await {
-            Ok(_) => return Ok(true),
-            Err(AckError::TooFewPeers { .. }) => return invalidate().await.map(|()| false),
-            Err(AckError::Publish(error)) if error != PublishError::Backpressure => {
-                return Err(error);
-            }
-            // Once more does no harm.
-            Err(_) => sleep(PATIENCE / 10).await,
-        }
-    }
+/// Returns an ID that differs between calls and between processes.
+fn random_id() -> u64 {
+    RandomState::new().build_hasher().finish()
 }

@@ -1,12 +1,16 @@
 //! Change data capture with PostgreSQL `LISTEN` and `NOTIFY`.
 
-use sqlx::PgPool;
-use sqlx::postgres::PgListener;
-use tokio::sync::mpsc;
+use std::io::ErrorKind;
+
+use sqlx::postgres::{PgListener, PgPoolOptions};
+use sqlx::{Connection as _, PgConnection, PgPool};
 use weft::Mesh;
 
-use super::turns::{Beat, Heard};
-use super::{Feed, follow, turns_of};
+use super::feed::{Check, Control, Fault, FaultKind, Feed, Listener, Message};
+use super::{ChannelName, follow};
+
+/// The SQLSTATE of a server that is starting up or shutting down.
+const CANNOT_CONNECT_NOW: &str = "57P03";
 
 /// Invalidates keys on all peers when PostgreSQL sends their names on a `NOTIFY` channel.
 ///
@@ -15,7 +19,7 @@ use super::{Feed, follow, turns_of};
 /// a trigger, programs that write to the database need not know about Weft:
 ///
 /// ```sql
-/// CREATE FUNCTION tell_users() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+/// CREATE FUNCTION notify_users() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 ///   IF TG_OP = 'TRUNCATE' THEN PERFORM pg_notify('users', '');
 ///   ELSE
 ///     IF TG_OP <> 'INSERT' THEN PERFORM pg_notify('users', OLD.id::text); END IF;
@@ -23,8 +27,9 @@ use super::{Feed, follow, turns_of};
 ///   END IF;
 ///   RETURN NULL;
 /// END $$;
-/// CREATE TRIGGER tell AFTER INSERT OR UPDATE OR DELETE ON users FOR EACH ROW EXECUTE FUNCTION tell_users();
-/// CREATE TRIGGER tell_all AFTER TRUNCATE ON users EXECUTE FUNCTION tell_users();
+/// CREATE TRIGGER notify_rows AFTER INSERT OR UPDATE OR DELETE ON users
+///   FOR EACH ROW EXECUTE FUNCTION notify_users();
+/// CREATE TRIGGER notify_truncate AFTER TRUNCATE ON users EXECUTE FUNCTION notify_users();
 /// ```
 ///
 /// Keys in an [`SqlStore`](crate::SqlStore) table are bytes, so use `convert_from(OLD.id, 'UTF8')`.
@@ -41,53 +46,125 @@ use super::{Feed, follow, turns_of};
 /// another takes over within five seconds and publishes the changes it received in the meantime.
 /// Followers exchange heartbeats on a separate channel whose name starts with `weft:`.
 ///
-/// If no follower was connected throughout, as on first start or after a database restart, changes
-/// may have been missed, so the whole namespace is [soft-invalidated](weft::Invalidate::soft).
+/// If no follower was listening throughout, as on first start or after a database restart, changes
+/// may have been missed. The whole namespace is then [soft-invalidated](weft::Invalidate::soft),
+/// after `LISTEN` has succeeded.
+///
+/// # Failures
+///
+/// A follower that cannot connect, or stops receiving heartbeats, logs a warning and reconnects.
+/// Until it succeeds, it soft-invalidates the namespace every five seconds, unless another follower
+/// confirms that it still listens. A server that refuses connections gets 30 seconds to restart
+/// before the first of these invalidations.
 ///
 /// # Requirements
 ///
-/// Each follower keeps one connection from `pool` and borrows another for heartbeats. Give it a
-/// pool of its own, because an exhausted pool delays invalidations. Connect directly or through a
+/// `pool` provides only its [connect options](sqlx::Pool::connect_options). The follower opens two
+/// connections of its own, without the pool's callbacks, and briefly a third every 30 seconds to
+/// detect that the address leads to another server. Connect to the primary, directly or through a
 /// pooler in session mode. PostgreSQL delivers a notification when its transaction commits, and
-/// limits the payload to 8,000 bytes.
+/// limits the payload to 8,000 bytes. The follower cannot detect a missing or disabled trigger.
 #[doc(alias("cdc", "listen"))]
 pub async fn follow_postgres(mesh: &Mesh, namespace: &str, pool: &PgPool, channel: &str) {
-    let turns = turns_of(mesh, namespace, channel.as_bytes());
-    follow(Notifications { pool, channel, turns }, mesh, namespace).await;
+    let heartbeats = ChannelName::new(mesh, namespace, channel.as_bytes()).finish();
+    let feed = Notifications { pool: pool.clone(), channel: channel.to_owned(), heartbeats };
+    follow(feed, mesh, namespace, false).await;
 }
 
-struct Notifications<'a> {
-    pool: &'a PgPool,
-    channel: &'a str,
-    turns: String,
+struct Notifications {
+    /// The application's pool. Its options are read for every connection, because they can change.
+    pool: PgPool,
+    channel: String,
+    heartbeats: String,
 }
 
-impl Feed for Notifications<'_> {
-    type Error = sqlx::Error;
+impl Feed for Notifications {
+    type Control = Sender;
+    type Listener = Receiver;
 
-    async fn hear(&self, heard: mpsc::Sender<Heard>) -> Result<(), sqlx::Error> {
-        let mut listener = PgListener::connect_with(self.pool).await?;
+    fn address(&self) -> String {
+        let options = self.pool.connect_options();
+        format!("{}:{}", options.get_host(), options.get_port())
+    }
+
+    async fn connect(&self) -> Result<Sender, Fault> {
+        let mut connection = PgConnection::connect_with(&self.pool.connect_options()).await?;
+        let server = identify(&mut connection).await?;
+        Ok(Sender { connection, server, heartbeats: self.heartbeats.clone() })
+    }
+
+    async fn subscribe(&self, _: &mut Sender) -> Result<Receiver, Fault> {
+        // `PgListener` accepts only a pool, so it gets a private one.
+        let pool = PgPoolOptions::new().max_connections(1).max_lifetime(None).idle_timeout(None);
+        let pool = pool.connect_lazy_with((*self.pool.connect_options()).clone());
+        let mut listener = PgListener::connect_with(&pool).await?;
+        // Reconnecting would hide that notifications were lost.
         listener.eager_reconnect(false);
-        listener.listen_all([self.channel, &self.turns]).await?;
-        while let Some(told) = listener.try_recv().await? {
-            let told = match told.payload() {
-                beat if told.channel() == self.turns => match Beat::read(beat) {
-                    Some(beat) => Heard::Beat(beat),
-                    None => continue,
-                },
-                "" => Heard::All,
-                key => Heard::Key(key.into()),
-            };
-            if heard.send(told).await.is_err() {
-                break;
-            }
-        }
+        listener.listen_all([self.channel.as_str(), self.heartbeats.as_str()]).await?;
+        Ok(Receiver { listener, heartbeats: self.heartbeats.clone() })
+    }
+}
+
+struct Sender {
+    connection: PgConnection,
+    server: String,
+    heartbeats: String,
+}
+
+impl Control for Sender {
+    fn server(&self) -> &str {
+        &self.server
+    }
+
+    async fn send(&mut self, text: &str) -> Result<(), Fault> {
+        let notify = sqlx::query("SELECT pg_notify($1, $2)").bind(&self.heartbeats).bind(text);
+        notify.execute(&mut self.connection).await?;
         Ok(())
     }
 
-    async fn tell(&self, beat: Beat) -> Result<(), sqlx::Error> {
-        let tell = sqlx::query("SELECT pg_notify($1, $2)").bind(&self.turns).bind(beat.write());
-        tell.execute(self.pool).await?;
-        Ok(())
+    async fn check(&mut self) -> Result<Check, Fault> {
+        if identify(&mut self.connection).await? != self.server {
+            return Err(Fault::connection("the server or its read-only mode has changed"));
+        }
+        Ok(Check::default())
+    }
+}
+
+struct Receiver {
+    listener: PgListener,
+    heartbeats: String,
+}
+
+impl Listener for Receiver {
+    async fn receive(&mut self) -> Result<Message, Fault> {
+        let notification = self.listener.try_recv().await?;
+        let notification = notification.ok_or_else(|| Fault::connection("connection lost"))?;
+        Ok(match notification.payload() {
+            text if notification.channel() == self.heartbeats => Message::Heartbeat(text.into()),
+            "" => Message::All,
+            key => Message::Key(key.into()),
+        })
+    }
+}
+
+/// Identifies the server and database. The result includes the read-only mode, because `NOTIFY`
+/// still works on a former primary that was made read-only.
+async fn identify(connection: &mut PgConnection) -> Result<String, sqlx::Error> {
+    let query = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), \
+                 current_database(), current_setting('transaction_read_only'))";
+    sqlx::query_scalar(query).fetch_one(connection).await
+}
+
+impl From<sqlx::Error> for Fault {
+    fn from(error: sqlx::Error) -> Self {
+        let is_down = match &error {
+            // A stopped server removes its Unix socket.
+            sqlx::Error::Io(error) => {
+                matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound)
+            }
+            sqlx::Error::Database(error) => error.code().as_deref() == Some(CANNOT_CONNECT_NOW),
+            _ => false,
+        };
+        Self::new(if is_down { FaultKind::ServerDown } else { FaultKind::Connection }, error)
     }
 }

@@ -1,0 +1,104 @@
+//! The interface between a follower and a database.
+//!
+//! A follower has two connections. The listener receives notifications. The control connection
+//! sends heartbeats and checks the server, so a heartbeat takes the path of another client's change.
+
+use std::fmt;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+/// The deadline for opening a connection or subscribing, which takes several round trips.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A database that reports changes. The caller applies a deadline to every method.
+pub(super) trait Feed {
+    type Control: Control;
+    type Listener: Listener;
+
+    /// Returns the server's address, for the log.
+    fn address(&self) -> String;
+
+    async fn connect(&self) -> Result<Self::Control, Fault>;
+
+    /// Subscribes to changes, and to the heartbeat channel of `control`.
+    async fn subscribe(&self, control: &mut Self::Control) -> Result<Self::Listener, Fault>;
+}
+
+pub(super) trait Control {
+    /// Identifies the server and its role. A restart or failover changes the result.
+    fn server(&self) -> &str;
+
+    /// Sends `text` on the heartbeat channel.
+    async fn send(&mut self, text: &str) -> Result<(), Fault>;
+
+    /// Checks that the server reports all changes. Fails if its role has changed.
+    async fn check(&mut self) -> Result<Check, Fault>;
+}
+
+pub(super) trait Listener {
+    /// Waits for the next message. Fails, and never reconnects, if the connection is lost.
+    async fn receive(&mut self) -> Result<Message, Fault>;
+}
+
+pub(super) enum Message {
+    /// This key has changed.
+    Key(Vec<u8>),
+    /// Any key may have changed.
+    #[cfg_attr(
+        not(any(test, feature = "postgres")),
+        expect(dead_code, reason = "Redis has no such notification")
+    )]
+    All,
+    /// A text on the heartbeat channel.
+    Heartbeat(String),
+}
+
+/// The result of [`Control::check`].
+#[derive(Default)]
+pub(super) struct Check {
+    /// Why changes may go unreported, if they may.
+    pub(super) unverified: Option<String>,
+    /// Whether the data was replaced without notifications since the previous check.
+    pub(super) was_replaced: bool,
+}
+
+/// The reason why a follower has no proof that events reach it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Fault {
+    pub(super) kind: FaultKind,
+    pub(super) reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultKind {
+    /// The server refuses connections, so its data is probably not changing.
+    ServerDown,
+    /// A connection failed or timed out. Other followers may be unaffected.
+    Connection,
+    /// The connections work, but the server may not report all changes.
+    Unverified,
+}
+
+impl Fault {
+    pub(super) fn new(kind: FaultKind, reason: impl fmt::Display) -> Self {
+        Self { kind, reason: reason.to_string() }
+    }
+
+    pub(super) fn connection(reason: impl fmt::Display) -> Self {
+        Self::new(FaultKind::Connection, reason)
+    }
+}
+
+/// Runs one step within `limit`. `action` completes the phrase "cannot ..." in a fault.
+pub(super) async fn step<T>(
+    action: &str,
+    limit: Duration,
+    future: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    let timed_out = |_| Err(Fault::connection(format_args!("no response within {limit:?}")));
+    let result = timeout(limit, future).await.unwrap_or_else(timed_out);
+    result.map_err(|Fault { kind, reason }| {
+        Fault::new(kind, format_args!("cannot {action}: {reason}"))
+    })
+}

@@ -1,0 +1,235 @@
+//! One subscription to a database, from connecting until the first failure.
+//!
+//! Three loops run concurrently, so that none can delay another: `receive` drains the listener into
+//! the election's bounded buffer, `publish` carries out the election's actions, and `monitor` uses
+//! the control connection to prove that events still arrive.
+
+use std::convert::Infallible;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::election::{Action, BufferLimits, Election, Event, Heartbeat};
+use super::feed::{CONNECT_TIMEOUT, Control, Fault, FaultKind, Feed, Listener, Message, step};
+use super::health::Health;
+use super::publish::Publisher;
+use super::random_id;
+
+/// The deadline for a command, and for a probe to return.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time between checks of the server.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A listener that receives nothing for this long is probed. Heartbeats normally arrive sooner.
+const QUIET_MAX: Duration = Duration::from_millis(1_500);
+
+/// How often a new connection tests whether the address still leads to the same server.
+pub(super) const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// After this many unverified checks in a row the follower reconnects, because the address or its
+/// permissions may have changed.
+const UNVERIFIED_CHECKS_MAX: u32 = 10;
+
+/// The resolution of the election's timers.
+const ELECTION_TICK: Duration = Duration::from_millis(100);
+
+/// The mesh rejects longer keys, so no cache can hold one.
+const KEY_BYTES_MAX: usize = 64 * 1024;
+
+/// Follows `feed` until a step fails.
+pub(super) async fn run(
+    feed: &impl Feed,
+    publisher: Publisher<'_>,
+    health: &Health<'_>,
+) -> Result<Infallible, Fault> {
+    let mut control = step("connect", CONNECT_TIMEOUT, feed.connect()).await?;
+    let listener = step("subscribe", CONNECT_TIMEOUT, feed.subscribe(&mut control)).await?;
+    // The election starts only now, so that its catch-up invalidation follows the subscription.
+    let session = Session::new(health);
+    let working = async {
+        session.probe(&mut control).await?;
+        session.check(&mut control).await?;
+        // If the control connection is busy, one heartbeat waits and later ones are skipped.
+        let (sender, heartbeats) = mpsc::channel(1);
+        tokio::select! {
+            failed = session.publish(publisher, sender) => failed,
+            failed = session.monitor(feed, &mut control, heartbeats) => failed,
+        }
+    };
+    let failed = tokio::select! {
+        failed = session.receive(listener) => failed,
+        failed = working => failed,
+    };
+    session.finish(publisher);
+    failed
+}
+
+struct Session<'a> {
+    began: Instant,
+    health: &'a Health<'a>,
+    election: Mutex<Election>,
+    /// Wakes `publish` when the election has new input.
+    wake: Notify,
+    /// When the listener last received a message.
+    received: watch::Sender<Instant>,
+    /// The probes that have not returned yet: at most one for each of two control connections.
+    probes: watch::Sender<Vec<String>>,
+}
+
+impl<'a> Session<'a> {
+    fn new(health: &'a Health<'a>) -> Self {
+        let began = Instant::now();
+        Self {
+            began,
+            health,
+            election: Mutex::new(Election::new(random_id(), BufferLimits::DEFAULT)),
+            wake: Notify::new(),
+            received: watch::Sender::new(began),
+            probes: watch::Sender::default(),
+        }
+    }
+
+    async fn receive(&self, mut listener: impl Listener) -> Result<Infallible, Fault> {
+        loop {
+            let message = listener.receive().await?;
+            self.received.send_replace(Instant::now());
+            let event = match message {
+                Message::Key(key) if key.len() > KEY_BYTES_MAX => continue,
+                Message::Key(key) => Event::Key(key),
+                Message::All => Event::All,
+                Message::Heartbeat(text) => {
+                    let Some(heartbeat) = Heartbeat::decode(&text) else {
+                        self.probes.send_modify(|probes| probes.retain(|probe| *probe != text));
+                        continue;
+                    };
+                    self.health.heartbeat_from(heartbeat.sender);
+                    Event::Heartbeat(heartbeat)
+                }
+            };
+            self.election().receive(event, self.began.elapsed());
+            self.wake.notify_one();
+        }
+    }
+
+    async fn publish(
+        &self,
+        publisher: Publisher<'_>,
+        heartbeats: mpsc::Sender<Heartbeat>,
+    ) -> Result<Infallible, Fault> {
+        loop {
+            let action = self.election().next(self.began.elapsed());
+            match action {
+                Some(Action::Invalidate(invalidation)) => {
+                    let is_shared = publisher.publish(&invalidation).await.map_err(|error| {
+                        Fault::connection(format_args!("cannot publish an invalidation: {error}"))
+                    })?;
+                    self.election().published(is_shared);
+                }
+                Some(Action::Send(heartbeat)) => {
+                    let _ = heartbeats.try_send(heartbeat);
+                }
+                None => {
+                    let _ = timeout(ELECTION_TICK, self.wake.notified()).await;
+                }
+            }
+        }
+    }
+
+    async fn monitor(
+        &self,
+        feed: &impl Feed,
+        control: &mut impl Control,
+        mut heartbeats: mpsc::Receiver<Heartbeat>,
+    ) -> Result<Infallible, Fault> {
+        let checks = async {
+            let mut unverified_checks = 0;
+            loop {
+                let next_check = Instant::now() + CHECK_INTERVAL;
+                while let Ok(Some(heartbeat)) = timeout_at(next_check, heartbeats.recv()).await {
+                    let text = heartbeat.encode();
+                    step("send a heartbeat", COMMAND_TIMEOUT, control.send(&text)).await?;
+                    if Instant::now() >= next_check {
+                        break;
+                    }
+                }
+                let quiet_for = self.received.borrow().elapsed();
+                if quiet_for > QUIET_MAX {
+                    self.probe(control).await?;
+                }
+                match self.check(control).await? {
+                    None => unverified_checks = 0,
+                    Some(fault) if unverified_checks == UNVERIFIED_CHECKS_MAX => return Err(fault),
+                    Some(_) => unverified_checks += 1,
+                }
+            }
+        };
+        tokio::select! {
+            failed = checks => failed,
+            failed = self.check_address(feed) => failed,
+        }
+    }
+
+    /// Detects a failover that leaves the old server running and its connections open.
+    async fn check_address(&self, feed: &impl Feed) -> Result<Infallible, Fault> {
+        loop {
+            sleep(ADDRESS_CHECK_INTERVAL).await;
+            // A server at its connection limit still serves the existing connections.
+            let Ok(mut control) = step("connect", CONNECT_TIMEOUT, feed.connect()).await else {
+                continue;
+            };
+            if let Err(Fault { reason, .. }) = self.probe(&mut control).await {
+                self.health.require_catch_up();
+                let reason = format!("the address may lead to another server now: {reason}");
+                return Err(Fault::connection(reason));
+            }
+        }
+    }
+
+    /// Sends a message through `control`, and waits until the listener receives it.
+    async fn probe(&self, control: &mut impl Control) -> Result<(), Fault> {
+        // Followers of every release ignore a text that is not a heartbeat.
+        let text = format!("probe {:x}", random_id());
+        self.probes.send_modify(|probes| probes.push(text.clone()));
+        let round_trip = async {
+            control.send(&text).await?;
+            let _ = self.probes.subscribe().wait_for(|probes| !probes.contains(&text)).await;
+            Ok(())
+        };
+        step("receive a test notification", COMMAND_TIMEOUT, round_trip).await
+    }
+
+    /// Checks the server and acts on the result. Returns the fault if the feed is unverified.
+    async fn check(&self, control: &mut impl Control) -> Result<Option<Fault>, Fault> {
+        let check = step("check the server", COMMAND_TIMEOUT, control.check()).await?;
+        let fault = check.unverified.map(|reason| Fault::new(FaultKind::Unverified, reason));
+        if let Some(fault) = &fault {
+            self.health.unverified(fault.clone());
+        } else if self.health.listening(control.server()) {
+            self.election().request_catch_up();
+        }
+        if check.was_replaced {
+            self.election().request_invalidate_all();
+        }
+        self.wake.notify_one();
+        Ok(fault)
+    }
+
+    /// Publishes the changes that this session has received but not yet published.
+    fn finish(self, publisher: Publisher<'_>) {
+        let mut election = self.election.into_inner().unwrap_or_else(PoisonError::into_inner);
+        // Otherwise a series of sessions, each too short for an election, would never invalidate.
+        if !election.is_complete() {
+            self.health.require_catch_up();
+        }
+        while let Some(invalidation) = election.next_invalidation() {
+            publisher.publish_now(&invalidation);
+        }
+    }
+
+    fn election(&self) -> MutexGuard<'_, Election> {
+        self.election.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
