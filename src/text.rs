@@ -2,8 +2,10 @@
 //!
 //! [`Lines`] streams input line by line, and [`decode`] converts a whole document. Both accept
 //! UTF-8 with or without a byte order mark (BOM), UTF-16 with a BOM, and LF, CRLF or CR line
-//! endings. UTF-16 without a BOM is refused. [`list`] parses comma-separated values.
+//! endings. UTF-16 without a BOM is refused. [`list`] parses comma-separated values, and
+//! [`duration`] parses durations.
 
+pub mod duration;
 pub mod list;
 #[cfg(test)]
 mod tests;
@@ -17,6 +19,8 @@ const BOM: char = '\u{feff}';
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 /// Enough to recognise a value in an error message.
 const EXCERPT_CHARS_MAX: usize = 80;
+/// The length of the shortest bearer token.
+const SECRET_BYTES_MIN: usize = 16;
 
 /// The error returned when text input cannot be read. Messages never contain the input.
 #[derive(Debug, Error)]
@@ -353,6 +357,13 @@ pub fn entries(text: &str) -> impl Iterator<Item = (usize, &str)> {
 #[must_use]
 pub fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, BOM | '\u{200b}'))
+}
+
+/// Returns whether `text` could be a key or token that was given in place of an address or file
+/// name. An error message must not repeat such text.
+#[must_use]
+pub fn may_be_secret(text: &str) -> bool {
+    text.len() >= SECRET_BYTES_MIN && !text.contains(['.', ':'])
 }
 
 /// Quotes user input for an error message, escaping control characters and truncating it.

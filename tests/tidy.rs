@@ -73,7 +73,7 @@ const LIBRARY: &[Module] = &[
     Module { name: "directory", sees: Sees::Only(&["log"]), closed: &[NO_PROTO] },
     Module { name: "view", sees: Sees::Only(&[]), closed: &[] },
     Module { name: "watch", sees: Sees::Only(&[]), closed: &[] },
-    Module { name: "coherence", sees: Sees::Only(&["file", "log", "trace"]), closed: &[] },
+    Module { name: "coherence", sees: Sees::Only(&["file", "log", "text", "trace"]), closed: &[] },
     Module { name: "peer", sees: Sees::Only(&["coherence", "log", "trace"]), closed: &[NO_TOKIO] },
     Module {
         name: "run",

@@ -96,7 +96,9 @@ enum Output {
 }
 
 fn main() -> ExitCode {
-    match run(Arguments::parse().command) {
+    let lists = ["--only", "--rate", "--sizes", "--systems", "--threads"];
+    let args = weft::text::list::normalize_flags(std::env::args_os(), &lists);
+    match run(Arguments::parse_from(args).command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_LOST),
         Err(_) if sys::interrupted() => ExitCode::from(EXIT_INTERRUPTED),

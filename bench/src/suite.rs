@@ -34,6 +34,8 @@ const SECONDS_QUICK: u64 = 2;
 const ROUNDS_DEFAULT: usize = 5;
 /// Time for each half of the floor, once a round.
 const FLOOR_TIME: Duration = Duration::from_secs(1);
+/// The longest simulated one-way delay; no run could finish with more.
+const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
 /// Options of the cluster benchmark.
 #[derive(Clone, Debug, clap::Args)]
@@ -124,15 +126,11 @@ impl Options {
 }
 
 fn delay(text: &str) -> Result<Duration, String> {
-    let (digits, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let micros = match unit {
-        "us" => 1,
-        "ms" => 1_000,
-        _ => return Err("expected a duration in us or ms, such as 250us or 2ms".to_owned()),
-    };
-    let count: u32 = digits.parse().map_err(|_| format!("{digits:?} is not a number"))?;
-    Ok(Duration::from_micros(u64::from(count) * micros))
+    // A plain number would mean seconds, which is never the intended network delay.
+    if !text.ends_with(char::is_alphabetic) {
+        return Err("expected a duration with a unit, such as 250us or 2ms".to_owned());
+    }
+    weft::text::duration::parse(text, DELAY_MAX)
 }
 
 /// What the rounds of one system gave.

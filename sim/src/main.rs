@@ -164,7 +164,8 @@ fn hours(time: Duration) -> f64 {
 }
 
 fn main() -> ExitCode {
-    run(&Args::parse()).unwrap_or_else(|error| {
+    let args = weft::text::list::normalize_flags(std::env::args_os(), &["--peers"]);
+    run(&Args::parse_from(args)).unwrap_or_else(|error| {
         // Nobody is left to tell when stderr is closed.
         drop(writeln!(std::io::stderr(), "weft-sim: {error:#}"));
         ExitCode::from(FAILED)

@@ -94,7 +94,7 @@ pub enum PublishError {
         max: usize,
     },
     /// A lease's lifetime is shorter than 1 ms or longer than 30 days.
-    #[error("lease lifetime must be between 1ms and {max:?}, got {lifetime:?}")]
+    #[error("lease lifetime must be between 1ms and {}, got {}", crate::text::duration::format(*.max), crate::text::duration::format(*.lifetime))]
     Lifetime {
         /// The requested lifetime.
         lifetime: Duration,

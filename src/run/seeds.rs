@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::file::read_text;
 use crate::log;
+use crate::text::{self, list};
 
 /// Names are looked up, and files read, this often: as long as DNS answers of headless services
 /// usually live.
@@ -65,6 +66,24 @@ pub struct InvalidSeed {
     pub problem: &'static str,
 }
 
+impl SeedSpec {
+    /// Validates a seed file for `weft config check`, and returns a warning if it is empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or has an invalid seed.
+    #[doc(hidden)]
+    pub fn check_file(path: &Path) -> Result<Option<String>, String> {
+        let text = read_text(path, FILE_BYTES_MAX).map_err(|error| unreadable(path, &error))?;
+        let mut warnings = Vec::new();
+        parse_lines(path, &text, &mut warnings);
+        match warnings.into_iter().next() {
+            Some(problem) if text::entries(&text).next().is_some() => Err(problem),
+            warning => Ok(warning),
+        }
+    }
+}
+
 impl FromStr for SeedSpec {
     type Err = InvalidSeed;
 
@@ -75,6 +94,9 @@ impl FromStr for SeedSpec {
                 return Err(invalid("the path is missing"));
             }
             return Ok(Self::File(path.into()));
+        }
+        if text.contains("://") {
+            return Err(invalid("a seed is not a URL, so remove the scheme"));
         }
         if let Ok(addr) = text.parse::<SocketAddr>() {
             return if addr.port() == 0 {
@@ -302,35 +324,45 @@ async fn lines_of(path: &Path, known: &mut Known, warnings: &mut Vec<String>) ->
             specs
         }
         Err(error) => {
-            warnings.push(format!("seed file {} cannot be read: {error}", path.display()));
+            warnings.push(unreadable(path, &error));
             known.files.get(path).cloned().unwrap_or_default()
         }
     }
 }
 
+fn unreadable(path: &Path, error: &std::io::Error) -> String {
+    format!("seed file {} cannot be read: {error}", path.display())
+}
+
+/// Returns the valid seeds in a file. Only the first invalid one gets a warning of its own.
 fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<SeedSpec> {
     let mut specs = Vec::new();
     let mut bad = 0;
-    for (n, line) in text.lines().enumerate() {
-        let seed = line.split('#').next().unwrap_or_default().trim();
-        if seed.is_empty() {
-            continue;
-        }
-        let problem = match seed.parse() {
+    let seeds = text::entries(text)
+        .flat_map(|(line, entry)| list::split(entry).into_iter().map(move |seed| (line, seed)));
+    for (line, seed) in seeds {
+        let problem = match seed.parse::<SeedSpec>() {
             Ok(SeedSpec::File(_)) => "a seed file cannot name another file".to_owned(),
             Ok(spec) => {
                 specs.push(spec);
                 continue;
             }
-            Err(error) => InvalidSeed::to_string(&error),
+            // Warnings are public in the status, and this may be a key file named by mistake.
+            Err(error) if text::may_be_secret(&seed) => {
+                format!("the seed is not valid: {}", error.problem)
+            }
+            Err(error) => error.to_string(),
         };
         bad += 1;
         if bad == 1 {
-            warnings.push(format!("{}:{}: {problem}", path.display(), n + 1));
+            warnings.push(format!("{}:{line}: {problem}", path.display()));
         }
     }
+    if specs.is_empty() && bad == 0 {
+        warnings.push(format!("seed file {} contains no seeds", path.display()));
+    }
     if bad > 1 {
-        warnings.push(format!("{}: {bad} lines are not valid seeds", path.display()));
+        warnings.push(format!("{}: {bad} entries are not valid seeds", path.display()));
     }
     specs
 }
@@ -479,6 +511,23 @@ mod tests {
         let found = settle(&mut seeds, |seeds| seeds.warnings[0].contains("cannot be read")).await;
         assert_eq!(found.addrs.len(), 1, "what was known stays");
         resolver.stop().await;
+    }
+
+    #[test]
+    fn seed_file_accepts_any_line_ending_and_commas() {
+        let mut warnings = Vec::new();
+        let text = "\u{feff}a:1\r# comment\rb:2, c:3,\r\n";
+        let specs = parse_lines(Path::new("f"), text, &mut warnings);
+        assert_eq!((specs, warnings), (["a:1", "b:2", "c:3"].map(spec).to_vec(), vec![]));
+    }
+
+    #[test]
+    fn seed_file_without_seeds_warns_and_hides_secrets() {
+        let mut warnings = Vec::new();
+        parse_lines(Path::new("f"), "# none\n", &mut warnings);
+        parse_lines(Path::new("f"), &"0b".repeat(32), &mut warnings);
+        let hidden = "f:1: the seed is not valid: the port is missing";
+        assert_eq!(warnings, ["seed file f contains no seeds", hidden]);
     }
 
     #[tokio::test]

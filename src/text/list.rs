@@ -3,6 +3,8 @@
 //! Items are trimmed and empty ones are dropped. `\,` is a comma within an item; any other
 //! backslash is an ordinary character.
 
+use std::ffi::OsString;
+
 use super::trim;
 
 /// Splits one value into its items.
@@ -43,3 +45,23 @@ pub fn split_all(values: &[impl AsRef<str>]) -> Result<Vec<String>, EmptyList> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the list is empty: give one or more comma-separated values")]
 pub struct EmptyList;
+
+/// Rewrites the values of the given long `flags` as plain `a,b,c`.
+///
+/// This gives the syntax of [`split`] to lists of numbers or keywords, whose items the argument
+/// parser converts itself.
+pub fn normalize_flags(args: impl IntoIterator<Item = OsString>, flags: &[&str]) -> Vec<OsString> {
+    let mut follows_flag = false;
+    let normalize = |arg: OsString| {
+        let text = arg.to_str().unwrap_or_default();
+        let is_value = std::mem::replace(&mut follows_flag, flags.contains(&text));
+        match text.split_once('=') {
+            Some((flag, value)) if flags.contains(&flag) => {
+                format!("{flag}={}", split(value).join(",")).into()
+            }
+            _ if is_value => split(text).join(",").into(),
+            _ => arg,
+        }
+    };
+    args.into_iter().map(normalize).collect()
+}

@@ -1,6 +1,7 @@
-//! Tests of the text reader and the list parser.
+//! Tests of the text reader and the list and duration parsers.
 
 use std::io::BufReader;
+use std::time::Duration;
 
 use proptest::prelude::*;
 
@@ -102,7 +103,41 @@ fn list_splits_at_unescaped_commas() {
     assert_eq!(list::split_all(&["a", " ,"]), Err(list::EmptyList));
 }
 
+#[test]
+fn list_flags_are_normalized_and_other_arguments_are_not() {
+    let args = ["x", "--a", "1, 2,", "--b", "1, 2,", "--a=3 ,,4"].map(Into::into);
+    assert_eq!(
+        list::normalize_flags(args, &["--a"]),
+        ["x", "--a", "1,2", "--b", "1, 2,", "--a=3,4"]
+    );
+}
+
+#[test]
+fn duration_accepts_common_spellings() {
+    let parse = |text| duration::parse(text, Duration::from_secs(30 * 86_400));
+    for (millis, spellings) in [
+        (500, &["0.5", ".5s", "500ms", "5e2ms", "5e-1", "+0.5s", "500000us"][..]),
+        (300_000, &["300", "5m", "5min", " 5 Minutes "]),
+        (5_400_000, &["1h30m", "1h 30min", "1.5h", "1.5H"]),
+        (604_800_000, &["7d", "1w"]),
+    ] {
+        for text in spellings {
+            assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+    }
+    for bad in ["", "s", "-1", "1h-5m", "nan", "infs", "5 years", "5M", "1h30", "1,5s", "1 0s"] {
+        assert!(parse(bad).unwrap_err().starts_with("expected a duration"), "{bad}");
+    }
+    assert_eq!(parse("1e99").unwrap_err(), "the duration exceeds the limit of 30d");
+}
+
 proptest! {
+    #[test]
+    fn duration_format_parses_back(nanos in 0..1_u64 << 53) {
+        let expected = Duration::from_nanos(nanos);
+        prop_assert_eq!(duration::parse(&duration::format(expected), expected), Ok(expected));
+    }
+
     #[test]
     fn text_result_is_independent_of_buffering(
         bytes in prop::collection::vec(prop::sample::select(&b"a\r\n\0\xff\xfe\xef\xbb\xbf\xd8"[..]), 0..12),

@@ -49,6 +49,9 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     }
     let _log = logs::start(&config.log.value, config.log_format.value)
         .map_err(|problem| Failure::new(CONFIG, problem))?;
+    for warning in &config.warnings {
+        warn!("{warning}");
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -98,7 +101,7 @@ async fn live(
     };
     announce(&config, &mesh, listeners.as_ref());
 
-    let limit = (config.replicated_limit.value as usize) << 20;
+    let limit = usize::try_from(config.replicated_limit.value).unwrap_or(usize::MAX);
     let dir = config.replicated_dir.value.as_deref();
     let held = Namespaces::open(&mesh, &config.replicated.value, limit, dir);
     let admin = Admin::new(mesh.clone(), held.clone(), token);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::exit::EXIT_CODES_HELP;
-use crate::config::{AgentConfig, ConfigError, Layer, Setting, load};
+use crate::config::{AgentConfig, ConfigError, Layer, Setting, load, switch};
 
 /// Names the configuration file when no flag does.
 const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
@@ -16,9 +16,9 @@ const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
 /// On SIGTERM or SIGINT it leaves gracefully, waiting up to two seconds for another peer to confirm
 /// its last records. A second signal exits immediately.
 ///
-/// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT; lists are
-/// comma-separated) and a key in the configuration file. Flags override the environment, which
-/// overrides the file.
+/// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT) and a key in the
+/// configuration file. Flags override the environment, which overrides the file. Repeatable options
+/// also take comma-separated lists; write \, for a comma within an item.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -64,7 +64,7 @@ pub(super) struct SettingArgs {
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "true",
-        hide_possible_values = true,
+        value_parser = switch,
         help_heading = "Regions"
     )]
     separate_regions: Option<bool>,
@@ -98,6 +98,8 @@ pub(super) struct SettingArgs {
     link_key_file: Option<String>,
 
     /// UDP address to listen on [default: 127.0.0.1:7946]
+    ///
+    /// :PORT listens on all IPv4 addresses, and localhost:PORT on 127.0.0.1.
     #[arg(long, value_name = "IP:PORT", help_heading = "Network")]
     bind: Option<String>,
     /// Address that other peers send to [default: detected]
@@ -137,7 +139,7 @@ pub(super) struct SettingArgs {
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "true",
-        hide_possible_values = true,
+        value_parser = switch,
         help_heading = "Network"
     )]
     insecure: Option<bool>,
@@ -164,7 +166,8 @@ pub(super) struct SettingArgs {
     replicated_dir: Option<String>,
     /// Size limit of each replicated namespace [default: 256MiB]
     ///
-    /// Use the same limit on all replicas. At the limit, writes fail and nothing is evicted.
+    /// For example 512MiB, 512MB or 1.5GiB. Use the same limit on all replicas. At the limit,
+    /// writes fail and nothing is evicted.
     #[arg(long, alias = "held-limit", value_name = "SIZE", help_heading = "Replication")]
     replicated_limit: Option<String>,
 
@@ -187,7 +190,7 @@ pub(super) struct SettingArgs {
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "true",
-        hide_possible_values = true,
+        value_parser = switch,
         help_heading = "Admin"
     )]
     http_insecure: Option<bool>,
@@ -204,7 +207,7 @@ impl SettingArgs {
     pub(super) fn load(&self) -> Result<AgentConfig, ConfigError> {
         let named = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
         let file = self.config.clone().or_else(|| named.map(PathBuf::from));
-        load(&self.layer(), environment(), file.as_deref())
+        load(&self.layer()?, environment(), file.as_deref())
     }
 
     /// What a file means by itself.
@@ -212,7 +215,7 @@ impl SettingArgs {
         load(&Layer::default(), [], Some(file))
     }
 
-    fn layer(&self) -> Layer {
+    fn layer(&self) -> Result<Layer, ConfigError> {
         let mut layer = Layer::default();
         layer.flag_text(Setting::Cluster, self.cluster.as_ref());
         layer.flag_text(Setting::Name, self.name.as_ref());
@@ -220,21 +223,21 @@ impl SettingArgs {
         layer.flag_text(Setting::Zone, self.zone.as_ref());
         layer.flag_switch(Setting::SeparateRegions, self.separate_regions);
         layer.flag_text(Setting::Gateway, self.gateway.as_ref());
-        layer.flag_list(Setting::Link, &self.link);
-        layer.flag_list(Setting::Carry, &self.carry);
-        layer.flag_list(Setting::Scope, &self.scope);
+        layer.flag_list(Setting::Link, &self.link)?;
+        layer.flag_list(Setting::Carry, &self.carry)?;
+        layer.flag_list(Setting::Scope, &self.scope)?;
         layer.flag_text(Setting::SourceLag, self.source_lag.as_ref());
         layer.flag_text(Setting::LinkKeyFile, self.link_key_file.as_ref());
         layer.flag_text(Setting::Bind, self.bind.as_ref());
         layer.flag_text(Setting::Advertise, self.advertise.as_ref());
-        layer.flag_list(Setting::Seed, &self.seed);
+        layer.flag_list(Setting::Seed, &self.seed)?;
         layer.flag_text(Setting::MinMembers, self.min_members.as_ref());
         layer.flag_text(Setting::Multicast, self.multicast.as_ref());
-        layer.flag_list(Setting::MulticastInterface, &self.multicast_interface);
+        layer.flag_list(Setting::MulticastInterface, &self.multicast_interface)?;
         layer.flag_text(Setting::KeyFile, self.key_file.as_ref());
         layer.flag_switch(Setting::Insecure, self.insecure);
         layer.flag_text(Setting::Horizon, self.horizon.as_ref());
-        layer.flag_list(Setting::Replicated, &self.replicated);
+        layer.flag_list(Setting::Replicated, &self.replicated)?;
         layer.flag_text(Setting::ReplicatedDir, self.replicated_dir.as_ref());
         layer.flag_text(Setting::ReplicatedLimit, self.replicated_limit.as_ref());
         layer.flag_text(Setting::Http, self.http.as_ref());
@@ -242,13 +245,13 @@ impl SettingArgs {
         layer.flag_switch(Setting::HttpInsecure, self.http_insecure);
         layer.flag_text(Setting::Log, self.log.as_ref());
         layer.flag_text(Setting::LogFormat, self.log_format.as_ref());
-        layer
+        Ok(layer)
     }
 }
 
 /// The environment as text. A variable that isn't UTF-8 keeps its place, so that one of ours is
 /// refused for its value and not overlooked.
-fn environment() -> impl Iterator<Item = (String, String)> {
+pub(super) fn environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().map(|(name, value)| {
         (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
     })

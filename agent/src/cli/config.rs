@@ -1,15 +1,17 @@
 //! `weft config`: prints the effective configuration or validates a file.
 
+use std::fmt::Display;
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
 use super::agent::read_secrets;
-use super::agent_args::SettingArgs;
+use super::agent_args::{SettingArgs, environment};
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output;
-use crate::config::print;
+use crate::config::{check_paths, misspelt_variables, print};
 
 /// Print or validate an agent's configuration.
 #[derive(Debug, Args)]
@@ -30,7 +32,7 @@ enum ConfigCommand {
     /// Print the effective configuration as TOML.
     ///
     /// Takes the same flags, environment variables and file as `weft agent`. Secrets are never
-    /// printed. Warns on stderr if a key or token cannot be loaded.
+    /// printed. Warns on stderr if a file or directory that it names is unusable.
     #[command(after_long_help = format!(
         "Examples:\n  weft config print > weft.toml\n  \
          WEFT_REGION=eu weft config print --origin --config weft.toml\n\n{EXIT_CODES_HELP}"
@@ -44,8 +46,9 @@ enum ConfigCommand {
     },
     /// Validate a configuration file.
     ///
-    /// Checks the file and the key and token files it names, ignoring the environment. Seed files,
-    /// the snapshot directory and ports are not checked. Exits 78 if the configuration is invalid.
+    /// Checks the file and the key, token and seed files it names, and that the current user can
+    /// write to the snapshot directory. Ignores the environment, and does not check ports or
+    /// interfaces. Exits 78 if the configuration is invalid.
     #[command(after_long_help = format!(
         "Examples:\n  weft config check /etc/weft/weft.toml\n\n{EXIT_CODES_HELP}"
     ))]
@@ -59,15 +62,32 @@ pub(super) fn run(args: &ConfigArgs) -> Result<ExitCode, Failure> {
     match &args.command {
         ConfigCommand::Print { origin, settings } => {
             let config = settings.load()?;
+            warn(&config.warnings);
+            // These are not failures: the files may belong to another user or host.
             if let Err(error) = read_secrets(&config) {
-                // They may be another user's, or another host's.
                 eprintln!("weft: an agent would not start with this configuration: {error}");
             }
+            warn(check_paths(&config).unwrap_or_else(|error| vec![error.to_string()]));
             output::write(&print(&config, *origin))
         }
         ConfigCommand::Check { file } => {
-            read_secrets(&SettingArgs::load_file(file)?)?;
+            let config = SettingArgs::load_file(file)?;
+            warn(&config.warnings);
+            read_secrets(&config)?;
+            warn(check_paths(&config)?);
             output::write(&format!("{}: valid\n", file.display()))
         }
+    }
+}
+
+/// Warns about variables such as `WEFT_AGNET`, for commands that load no agent configuration.
+pub(super) fn warn_of_misspelt_variables() {
+    warn(misspelt_variables(environment()));
+}
+
+fn warn(warnings: impl IntoIterator<Item = impl Display>) {
+    for warning in warnings {
+        // A closed stderr must not fail the command.
+        drop(writeln!(io::stderr(), "weft: warning: {warning}"));
     }
 }

@@ -7,12 +7,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use weft::text::{may_be_secret, trim};
 use weft::{Key, new_key};
 
 use super::client::{Asked, Client};
-use super::exit::{AGENT, CONFIG, EXIT_CODES_HELP, Failure};
+use super::exit::{AGENT, CONFIG, EXIT_CODES_HELP, Failure, USAGE};
 use super::output;
-use crate::config::{Secret, parse_keys, read_secret};
+use crate::config::{Secret, parse_keys, read_secret, secret_file_name};
 use crate::http::types::{AddKeyRequest, KeyIdRequest, KeysDocument};
 
 /// The agent itself waits two seconds for the other peers to say which keys they have.
@@ -109,7 +110,7 @@ fn client(asked: &Asked) -> Result<Client, Failure> {
 }
 
 fn add(file: &Path, asked: &Asked) -> Result<ExitCode, Failure> {
-    let problem = |problem| Failure::new(CONFIG, format!("{}: {problem}", file.display()));
+    let problem = |problem| Failure::new(CONFIG, format!("{}: {problem}", secret_file_name(file)));
     let secret = if file == Path::new("-") { read_input() } else { read_secret(file) };
     let keys = secret.and_then(|secret| parse_keys(secret.text())).map_err(problem)?;
     let agent = client(asked)?;
@@ -133,7 +134,11 @@ fn read_input() -> Result<Secret, String> {
 }
 
 fn change(what: &str, id: &str, asked: &Asked) -> Result<ExitCode, Failure> {
-    let request = KeyIdRequest { id: id.to_owned() };
+    // The agent's error would repeat a key that was given in place of its ID.
+    if may_be_secret(id) {
+        return Err(Failure::new(USAGE, "expected a key ID, as shown by `weft keys list`"));
+    }
+    let request = KeyIdRequest { id: trim(id).to_owned() };
     let answer = client(asked)?.post(&format!("/v1/keys/{what}"), &request)?;
     answer.print(asked.client.output, table)?;
     Ok(ExitCode::SUCCESS)

@@ -135,6 +135,9 @@ fn one_line(text: &str) -> String {
 }
 
 fn run(command: Command) -> Result<ExitCode, Failure> {
+    if !matches!(command, Command::Agent(_) | Command::Config(_) | Command::DemoPeer(_)) {
+        config::warn_of_misspelt_variables();
+    }
     match command {
         Command::Agent(args) => agent::run(&args),
         Command::Demo(args) => demo::run(args),

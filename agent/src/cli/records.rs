@@ -34,7 +34,7 @@ pub(super) struct LeaseArgs {
     #[arg(value_name = "LEASE")]
     name: String,
     /// Lifetime of the lease, such as 30s
-    #[arg(long = "for", value_name = "DURATION", value_parser = crate::config::duration::parse_timeout, required_unless_present = "revoke")]
+    #[arg(long = "for", value_name = "DURATION", value_parser = crate::config::duration::parse_lease, required_unless_present = "revoke")]
     lifetime: Option<Duration>,
     /// Revoke the lease now
     #[arg(long, conflicts_with = "lifetime")]

@@ -89,7 +89,7 @@ pub(super) struct SetArgs {
     #[arg(value_name = "VALUE")]
     value: Option<String>,
     /// Time to live [default: no expiry]
-    #[arg(long, value_name = "DURATION", value_parser = crate::config::duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::config::duration::parse_ttl)]
     ttl: Option<Duration>,
     /// Tag for use with `weft delete --tag`; repeatable
     #[arg(long = "tag", value_name = "TAG")]

@@ -1,16 +1,18 @@
 //! Validated agent configuration: merges the layers and checks values and their combinations.
 
+use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
-use std::str::FromStr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use weft::{DEFAULT_PORT, HorizonPolicy, Scope};
+use weft::text::{excerpt, list, trim};
+use weft::{DEFAULT_PORT, HorizonPolicy, InvalidSeed, Scope, SeedSpec};
 use weft_proto::id::{ClusterName, Label, Namespace, PeerName};
 
-use super::error::ConfigError;
+use super::error::{ConfigError, one_line};
 use super::layer::{Layer, Raw, SettingSource, Sourced};
-use super::secret::{Secret, SecretConfig};
+use super::path::{self, PathKind};
+use super::secret::{Secret, SecretConfig, link_key_warning};
 use super::setting::Setting;
 use super::{duration, value};
 use crate::telemetry::logs::LogFormat;
@@ -22,8 +24,7 @@ const BIND_DEFAULT: SocketAddr =
 const HTTP_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7980);
 const CLUSTER_DEFAULT: &str = "weft";
 const LOG_DEFAULT: &str = "info";
-/// MiB.
-const REPLICATED_LIMIT_DEFAULT: u32 = 256;
+const REPLICATED_LIMIT_DEFAULT: u64 = 256 << 20;
 
 /// The peer's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,8 +70,8 @@ pub(crate) struct AgentConfig {
     pub(crate) horizon: Sourced<HorizonPolicy>,
     pub(crate) replicated: Sourced<Vec<String>>,
     pub(crate) replicated_dir: Sourced<Option<PathBuf>>,
-    /// MiB per namespace.
-    pub(crate) replicated_limit: Sourced<u32>,
+    /// Bytes per namespace.
+    pub(crate) replicated_limit: Sourced<u64>,
     /// Where gateways of other regions connect.
     pub(crate) gateway: Sourced<Option<SocketAddr>>,
     /// Other regions, each with or without the address of a gateway: `us=gw.us.example:7990`.
@@ -84,13 +85,16 @@ pub(crate) struct AgentConfig {
     pub(crate) http_insecure: Sourced<bool>,
     pub(crate) log: Sourced<String>,
     pub(crate) log_format: Sourced<LogFormat>,
+    /// Likely mistakes that do not prevent the agent from starting.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl AgentConfig {
     /// Takes each setting from the first layer that has it, and checks values and combinations.
     pub(super) fn resolve(layers: &[&Layer]) -> Result<Self, ConfigError> {
-        let from = Resolver { layers };
-        let config = Self {
+        let warnings = layers.iter().flat_map(|layer| layer.warnings.clone()).collect();
+        let from = Resolver { layers, warnings: RefCell::new(warnings) };
+        let mut config = Self {
             cluster: from.text(Setting::Cluster, CLUSTER_DEFAULT, |text| {
                 ClusterName::new(text).map_err(|error| error.to_string())
             })?,
@@ -103,7 +107,7 @@ impl AgentConfig {
             bind: from.text_or(Setting::Bind, BIND_DEFAULT, value::address)?,
             advertise: from
                 .text_or(Setting::Advertise, None, |text| value::reachable(text).map(Some))?,
-            seeds: from.list(Setting::Seed, value::seed)?,
+            seeds: from.list(Setting::Seed, |text| from.seed(text))?,
             min_members: from.text_or(Setting::MinMembers, 1, member_count)?,
             multicast: from.text_or(Setting::Multicast, MulticastConfig::Off, multicast)?,
             multicast_interfaces: from.list(Setting::MulticastInterface, interface)?,
@@ -111,14 +115,18 @@ impl AgentConfig {
             insecure: from.switch(Setting::Insecure),
             horizon: from.text_or(Setting::Horizon, HorizonPolicy::default(), horizon)?,
             replicated: from.list(Setting::Replicated, namespace)?,
-            replicated_dir: from
-                .text_or(Setting::ReplicatedDir, None, |path| Ok(Some(PathBuf::from(path))))?,
+            replicated_dir: from.text_or(Setting::ReplicatedDir, None, |path| {
+                from.path(Setting::ReplicatedDir, path.as_ref(), PathKind::SnapshotDirectory)
+                    .map(Some)
+            })?,
             replicated_limit: from.text_or(
                 Setting::ReplicatedLimit,
                 REPLICATED_LIMIT_DEFAULT,
-                value::mebibytes,
+                value::size,
             )?,
-            gateway: from.text_or(Setting::Gateway, None, |text| value::address(text).map(Some))?,
+            gateway: from.text_or(Setting::Gateway, None, |text| {
+                value::address(value::without_scheme(text, "tcp")).map(Some)
+            })?,
             links: from.list(Setting::Link, link)?,
             carries: from.list(Setting::Carry, namespace)?,
             scopes: from.list(Setting::Scope, scope)?,
@@ -128,12 +136,27 @@ impl AgentConfig {
             http_token: from.secret(Setting::HttpToken, Setting::HttpTokenFile)?,
             http_insecure: from.switch(Setting::HttpInsecure),
             log: from.text(Setting::Log, LOG_DEFAULT, log_filter)?,
-            log_format: from.text_or(Setting::LogFormat, LogFormat::Text, LogFormat::from_str)?,
+            log_format: from.text_or(Setting::LogFormat, LogFormat::Text, |text| {
+                text.to_ascii_lowercase().parse()
+            })?,
+            warnings: from.warnings.into_inner(),
         };
         config.check_exposure()?;
         config.check_multicast()?;
         config.check_regions()?;
+        config
+            .warnings
+            .extend([config.link_warning(), link_key_warning(&config)].into_iter().flatten());
         Ok(config)
+    }
+
+    /// Detects an address without its region, as in `us=a:7990,b:7990`. It is a valid region name.
+    fn link_warning(&self) -> Option<String> {
+        let is_address =
+            |link: &&String| matches!(link.parse(), Ok(SeedSpec::Addr(_) | SeedSpec::Host { .. }));
+        let link = self.links.value.iter().find(is_address)?;
+        let origin = &self.links.origin;
+        Some(format!("{origin}: {link} is read as a region name; to dial it, use REGION={link}"))
     }
 
     /// Nothing leaves the machine in the clear unless someone said so in so many words.
@@ -267,7 +290,7 @@ fn label(text: &str) -> Result<Label, String> {
 }
 
 fn multicast(text: &str) -> Result<MulticastConfig, String> {
-    if text == "off" {
+    if text.eq_ignore_ascii_case("off") {
         return Ok(MulticastConfig::Off);
     }
     value::group(text).map(MulticastConfig::Group)
@@ -282,8 +305,10 @@ fn interface(text: &str) -> Result<String, String> {
 
 fn horizon(text: &str) -> Result<HorizonPolicy, String> {
     let known = [HorizonPolicy::Available, HorizonPolicy::Strict];
-    let found = known.into_iter().find(|policy| policy.word() == text);
-    found.ok_or_else(|| format!("{text:?} is not a horizon policy: use available or strict"))
+    let found = known.into_iter().find(|policy| policy.word().eq_ignore_ascii_case(text));
+    found.ok_or_else(|| {
+        format!("{} is not a horizon policy: use available or strict", excerpt(text))
+    })
 }
 
 fn namespace(text: &str) -> Result<String, String> {
@@ -294,41 +319,84 @@ fn scope(text: &str) -> Result<String, String> {
     text.parse::<Scope>().map(|scope| scope.to_string()).map_err(|error| error.to_string())
 }
 
-/// `REGION` or `REGION=HOST:PORT`.
+/// Parses `REGION` or `REGION=HOST:PORT`. The address may start with `tcp://`.
 fn link(text: &str) -> Result<String, String> {
+    let invalid = |problem| format!("link {} {problem}: use REGION=HOST:PORT", excerpt(text));
     let (region, addr) =
         text.split_once('=').map_or((text, None), |(region, addr)| (region, Some(addr)));
-    if label(region)?.as_str().is_empty() {
-        return Err(format!("link {text:?} has no region: use REGION or REGION=HOST:PORT"));
+    let region = label(trim(region))?;
+    if region.as_str().is_empty() {
+        return Err(invalid("has no region"));
     }
-    let port =
-        addr.map(|addr| addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()));
-    if port == Some(None) {
-        return Err(format!("link {text:?} has no valid port: use REGION=HOST:PORT"));
+    let Some(addr) = addr else { return Ok(region.to_string()) };
+    let addr = value::without_scheme(addr, "tcp");
+    if addr.contains("://") {
+        return Err(invalid("is a URL, but links use plain TCP"));
     }
-    Ok(text.to_owned())
+    let (host, port) = addr.rsplit_once(':').unwrap_or((addr, ""));
+    if !port.parse().is_ok_and(|port: u16| port != 0) {
+        return Err(invalid("has no valid port"));
+    }
+    // The system resolver also accepts IPv6 addresses without brackets, and with a zone.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:%[]".contains(&byte);
+    if host.is_empty() || !host.bytes().all(is_allowed) {
+        return Err(invalid("has no valid host"));
+    }
+    Ok(format!("{region}={addr}"))
 }
 
 fn http(text: &str) -> Result<HttpListen, String> {
-    if text == "off" {
+    if text.eq_ignore_ascii_case("off") {
         return Ok(HttpListen::Off);
     }
-    value::address(text).map(HttpListen::At)
+    value::address(value::without_scheme(text, "http")).map(HttpListen::At)
 }
 
+/// Parses a list of `LEVEL` or `TARGET=LEVEL`, where `warning` is an alias of `warn`.
 fn log_filter(text: &str) -> Result<String, String> {
-    crate::telemetry::logs::check_filter(text)?;
-    Ok(text.to_owned())
+    let directive = |item: &String| {
+        let (target, level) = item.split_at(item.rfind('=').map_or(0, |at| at + 1));
+        let level = if trim(level).eq_ignore_ascii_case("warning") { "warn" } else { trim(level) };
+        match target.strip_suffix('=') {
+            Some(target) => format!("{}={level}", trim(target)),
+            None => level.to_owned(),
+        }
+    };
+    let filter = list::split(text).iter().map(directive).collect::<Vec<_>>().join(",");
+    crate::telemetry::logs::check_filter(&filter)?;
+    Ok(filter)
 }
 
-/// Looks settings up in the layers, first one first.
+/// Looks settings up in the layers, in order of precedence.
 struct Resolver<'a> {
     layers: &'a [&'a Layer],
+    warnings: RefCell<Vec<String>>,
 }
 
 impl Resolver<'_> {
     fn find(&self, setting: Setting) -> Option<&Sourced<Raw>> {
         self.layers.iter().find_map(|layer| layer.get(setting))
+    }
+
+    /// Resolves a path that is, or is part of, the value of `setting`.
+    fn path(&self, setting: Setting, given: &Path, kind: PathKind) -> Result<PathBuf, String> {
+        let origin = self.find(setting).map_or(&SettingSource::Default, |raw| &raw.origin);
+        let (path, warning) = path::resolve(given, kind, origin)?;
+        self.warnings
+            .borrow_mut()
+            .extend(warning.map(|text| format!("{origin}: {}", one_line(&text))));
+        Ok(path)
+    }
+
+    /// Parses a seed. Host names are resolved later, while the agent runs.
+    fn seed(&self, text: &str) -> Result<String, String> {
+        let seed = match text.parse().map_err(|error: InvalidSeed| error.to_string())? {
+            SeedSpec::File(path) => {
+                SeedSpec::File(self.path(Setting::Seed, &path, PathKind::File)?)
+            }
+            seed => seed,
+        };
+        Ok(seed.to_string())
     }
 
     fn text<T>(
@@ -394,7 +462,9 @@ impl Resolver<'_> {
             }
         };
         let none = SecretConfig::None;
-        let named = self.text_or(file, none, |path| Ok(SecretConfig::File(PathBuf::from(path))))?;
+        let named = self.text_or(file, none, |path| {
+            self.path(file, path.as_ref(), PathKind::File).map(SecretConfig::File)
+        })?;
         match given {
             Some(given) if named.value != SecretConfig::None => Err(ConfigError::BadValue {
                 origin: given.origin,

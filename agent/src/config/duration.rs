@@ -1,25 +1,23 @@
-//! Duration parser. Accepts `500ms`, `5s`, `2m`, `3h`, `1d`, or a plain number of seconds.
+//! The ranges of duration settings and flags. [`weft::text::duration`] defines the syntax.
 
 use std::time::Duration;
 
-/// A year: longer than any wait that is meant.
-const SECONDS_MAX: f64 = 365.0 * 24.0 * 3600.0;
+use weft::text::duration;
 
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Longer than any intended wait, and short enough to add to an `Instant`.
+const WAIT_MAX: Duration = DAY.saturating_mul(365);
+/// Records carry a time to live as 32 bits of milliseconds.
+const TTL_MAX: Duration = Duration::from_millis(u32::MAX as u64);
+/// The longest lease that the library grants.
+const LEASE_MAX: Duration = DAY.saturating_mul(30);
+
+/// Parses a delay, which may be zero.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0)];
-    let (number, factor) = units
-        .iter()
-        .find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)))
-        .unwrap_or((text, 1.0));
-    match number.parse::<f64>().map(|number| number * factor) {
-        Ok(seconds) if (0.0..=SECONDS_MAX).contains(&seconds) => {
-            Ok(Duration::from_secs_f64(seconds))
-        }
-        _ => Err("expected a duration such as 500ms, 5s, 2m, 3h or 1d, up to 365d".to_owned()),
-    }
+    duration::parse(text, WAIT_MAX)
 }
 
-/// How long to wait, which is not no time at all.
+/// Parses a timeout, which must not be zero.
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse(text)? {
         Duration::ZERO => Err("the duration must be greater than zero".to_owned()),
@@ -27,20 +25,36 @@ pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the time to live of a replicated value.
+pub(crate) fn parse_ttl(text: &str) -> Result<Duration, String> {
+    lifetime(text, TTL_MAX)
+}
+
+/// Parses the lifetime of a lease.
+pub(crate) fn parse_lease(text: &str) -> Result<Duration, String> {
+    lifetime(text, LEASE_MAX)
+}
+
+/// Requests carry whole milliseconds, and a lease of zero milliseconds is a revocation.
+fn lifetime(text: &str, max: Duration) -> Result<Duration, String> {
+    let lifetime = duration::parse(text, max)?;
+    if lifetime.as_millis() == 0 {
+        return Err("the duration must be at least 1ms".to_owned());
+    }
+    Ok(lifetime)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
-        assert_eq!(parse("5"), Ok(Duration::from_secs(5)));
-        assert_eq!(parse("0.5s"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(parse("2m"), Ok(Duration::from_secs(120)));
-        assert_eq!(parse("1d"), Ok(Duration::from_secs(86_400)));
+    fn duration_ranges_depend_on_the_use() {
+        assert!(parse("0").is_ok() && parse("365d").is_ok() && parse("366d").is_err());
         assert!(parse_timeout("0s").is_err() && parse_timeout("1ms").is_ok());
-        for bad in ["", "s", "-1", "nan", "inf", "5 years", "1e99"] {
-            assert!(parse(bad).is_err(), "{bad}");
-        }
+        assert_eq!(parse_ttl("4294967295ms"), Ok(TTL_MAX));
+        assert!(parse_ttl("90d").unwrap_err().ends_with("limit of 49d17h2m47s295ms"));
+        assert!(parse_lease("31d").unwrap_err().ends_with("limit of 30d"));
+        assert!(parse_lease("0.5ms").is_err());
     }
 }

@@ -1,22 +1,32 @@
 //! Reads `WEFT_*` environment variables into a [`Layer`].
 //!
-//! Unknown `WEFT_*` variables are ignored: Kubernetes generates them for a service named `weft`,
-//! and the client commands have variables of their own.
+//! An unknown variable causes a warning and not an error, because other programs can use the prefix.
+
+use weft::text::{excerpt, list, trim};
 
 use super::error::ConfigError;
 use super::layer::{Layer, Raw, SettingSource};
 use super::setting::{Setting, Shape};
-use super::value;
+use super::{nearest, value};
 
-/// Picks our variables out of all of them. An empty one counts as not set: templates leave such.
+const PREFIX: &str = "WEFT_";
+/// Variables that the command line reads, in addition to the settings.
+const COMMAND_VARIABLES: [&str; 4] = ["WEFT_AGENT", "WEFT_CONFIG", "WEFT_OUTPUT", "WEFT_TIMEOUT"];
+
+/// Reads the settings among `variables`. An empty variable counts as unset, as templates leave them.
 pub(super) fn read(
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Layer, ConfigError> {
     let mut layer = Layer::default();
     for (variable, text) in variables {
+        if is_unknown(&variable, &text) {
+            layer.warnings.push(misspelling(&variable).unwrap_or_else(|| {
+                format!("ignoring unknown variable {}; see `weft agent --help`", excerpt(&variable))
+            }));
+        }
+        let text = trim(&text);
         let setting = Setting::from_variable(&variable);
-        let Some(setting) = setting.filter(|_| !text.trim().is_empty()) else { continue };
-        let text = text.trim();
+        let Some(setting) = setting.filter(|_| !text.is_empty()) else { continue };
         let origin = SettingSource::Environment(variable);
         if let Some(alias) = setting.alias_variable()
             && layer.get(setting).is_some_and(|earlier| earlier.origin != origin)
@@ -27,7 +37,7 @@ pub(super) fn read(
         }
         let raw = match setting.shape() {
             Shape::Text | Shape::Number => Raw::Text(text.to_owned()),
-            Shape::List => Raw::List(listed(text)),
+            Shape::List => Raw::List(list::split(text)),
             Shape::Switch => match value::switch(text) {
                 Ok(on) => Raw::Switch(on),
                 Err(problem) => return Err(ConfigError::BadValue { origin, problem }),
@@ -38,6 +48,36 @@ pub(super) fn read(
     Ok(layer)
 }
 
-fn listed(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
+/// Returns a warning for each of `variables` that resembles a known one.
+pub(crate) fn misspelt_variables(
+    variables: impl IntoIterator<Item = (String, String)>,
+) -> impl Iterator<Item = String> {
+    let unknown = variables.into_iter().filter(|(name, text)| is_unknown(name, text));
+    unknown.filter_map(|(name, _)| misspelling(&name))
+}
+
+fn is_unknown(name: &str, text: &str) -> bool {
+    // Kubernetes generates these for every service whose name starts with `weft`.
+    let is_service_link = name.contains("_SERVICE_")
+        || name.contains("_PORT_")
+        || (name.ends_with("_PORT") && text.contains("://"));
+    name.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
+        && !trim(text).is_empty()
+        && !is_service_link
+        && !COMMAND_VARIABLES.contains(&name)
+        && Setting::from_variable(name).is_none()
+}
+
+fn misspelling(name: &str) -> Option<String> {
+    let settings = Setting::ALL.into_iter().flat_map(|s| [Some(s.variable()), s.alias_variable()]);
+    let known: Vec<_> = settings.flatten().chain(COMMAND_VARIABLES.map(str::to_owned)).collect();
+    let known = || known.iter().map(|variable| &variable[PREFIX.len()..]);
+    let typed = name[PREFIX.len()..].to_ascii_uppercase().replace('-', "_");
+    // A name can also have a word too many (`BIND_ADDR`) or too few (`TOKEN_FILE`).
+    let extends = |known: &&str| typed.strip_prefix(*known).is_some_and(|s| s.starts_with('_'));
+    let shortens = |known: &&str| known.strip_suffix(&*typed).is_some_and(|s| s.ends_with('_'));
+    let meant = nearest::closest(&typed, known())
+        .or_else(|| known().filter(extends).max_by_key(|known| known.len()))
+        .or_else(|| known().find(shortens))?;
+    Some(format!("ignoring unknown variable {}; did you mean {PREFIX}{meant}?", excerpt(name)))
 }

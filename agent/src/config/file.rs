@@ -7,26 +7,28 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use weft::file::read_text;
+use weft::text::{excerpt, list};
 
 use super::error::ConfigError;
 use super::layer::{Layer, Raw, SettingSource};
 use super::nearest;
+use super::path::expand_home;
 use super::setting::{Setting, Shape};
 
 /// A configuration is a page, not a database; anything larger is the wrong file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Reads and shapes the file at `path`.
+/// Reads and parses the file at `path`.
 pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
-    let name = path.display().to_string();
-    let text = read_text(path, FILE_BYTES_MAX).map_err(|error| ConfigError::Unreadable {
-        path: name.clone(),
-        reason: error.to_string(),
-    })?;
-    parse(&name, &text)
+    let unreadable =
+        |path: &Path, reason| ConfigError::Unreadable { path: path.display().to_string(), reason };
+    let path = expand_home(path).map_err(|reason| unreadable(path, reason))?;
+    let text =
+        read_text(&path, FILE_BYTES_MAX).map_err(|error| unreadable(&path, error.to_string()))?;
+    parse(&path.display().to_string(), &text)
 }
 
-/// Shapes `text`; `path` is only for messages.
+/// Parses `text` as the contents of the file at `path`, and checks the type of each value.
 pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
     let table = DeTable::parse(text).map_err(|error| ConfigError::Syntax {
         path: path.to_owned(),
@@ -41,7 +43,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
         let line = line_of(text, key.span().start);
         let path = path.to_owned();
         let Some(setting) = Setting::from_key(key.get_ref()) else {
-            let key = key.get_ref().escape_debug().to_string();
+            let key = key.get_ref().to_string();
             let hint = nearest::hint(&key);
             return Err(ConfigError::UnknownKey { path, line, key, hint });
         };
@@ -54,6 +56,16 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
             return Err(ConfigError::BadValue { origin, problem });
         }
         let raw = shaped(setting, value, &origin)?;
+        if let (DeValue::Array(_), Raw::List(items)) = (value.get_ref(), &raw)
+            && !matches!(setting, Setting::Scope | Setting::Seed)
+            && let Some(item) = items.iter().find(|item| item.contains(','))
+        {
+            layer.warnings.push(format!(
+                "{origin}: {} is one item, because array elements are not split at commas; \
+                 for several items, write [\"a\", \"b\"]",
+                excerpt(item)
+            ));
+        }
         layer.set(setting, raw, origin);
     }
     Ok(layer)
@@ -75,6 +87,7 @@ fn shaped(
         (Shape::Text, DeValue::String(text)) => Ok(Raw::Text(text.to_string())),
         (Shape::Number, DeValue::Integer(number)) => Ok(Raw::Text(number.to_string())),
         (Shape::Switch, DeValue::Boolean(on)) => Ok(Raw::Switch(*on)),
+        (Shape::List, DeValue::String(text)) => Ok(Raw::List(list::split(text))),
         (Shape::List, DeValue::Array(items)) => {
             let strings = items.iter().map(|item| match item.get_ref() {
                 DeValue::String(text) => Ok(text.to_string()),

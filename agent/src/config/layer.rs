@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use weft::text::list;
+
+use super::error::ConfigError;
 use super::setting::Setting;
 
 /// Who set a value: `weft config print --origin` shows it.
@@ -44,13 +47,17 @@ pub(crate) enum Raw {
     Switch(bool),
 }
 
-/// What one source sets.
+/// The settings from one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Layer(BTreeMap<Setting, Sourced<Raw>>);
+pub(crate) struct Layer {
+    values: BTreeMap<Setting, Sourced<Raw>>,
+    /// Likely mistakes that do not prevent the agent from starting.
+    pub(super) warnings: Vec<String>,
+}
 
 impl Layer {
     pub(crate) fn set(&mut self, setting: Setting, value: Raw, origin: SettingSource) {
-        self.0.insert(setting, Sourced { value, origin });
+        self.values.insert(setting, Sourced { value, origin });
     }
 
     /// Adds a flag that takes one value, when it was given.
@@ -60,11 +67,27 @@ impl Layer {
         }
     }
 
-    /// Adds a flag that can be repeated, when it was given at least once.
-    pub(crate) fn flag_list(&mut self, setting: Setting, values: &[String]) {
-        if !values.is_empty() {
-            self.set(setting, Raw::List(values.to_vec()), SettingSource::Flag(setting));
+    /// Adds the comma-separated items of every occurrence of a flag.
+    pub(crate) fn flag_list(
+        &mut self,
+        setting: Setting,
+        values: &[String],
+    ) -> Result<(), ConfigError> {
+        let origin = SettingSource::Flag(setting);
+        let mut all = Vec::new();
+        for value in values {
+            match list::split_all(&[value]) {
+                Ok(items) if is_one_item(setting, &items) => all.push(value.clone()),
+                Ok(items) => all.extend(items),
+                Err(error) => {
+                    return Err(ConfigError::BadValue { origin, problem: error.to_string() });
+                }
+            }
         }
+        if !all.is_empty() {
+            self.set(setting, Raw::List(all), origin);
+        }
+        Ok(())
     }
 
     /// Adds an on/off flag, when it was given.
@@ -75,6 +98,17 @@ impl Layer {
     }
 
     pub(crate) fn get(&self, setting: Setting) -> Option<&Sourced<Raw>> {
-        self.0.get(&setting)
+        self.values.get(&setting)
+    }
+}
+
+/// Detects an unescaped comma inside a scope's pattern or a seed file's path, which earlier releases
+/// accepted in flags. The parts cannot be a list, because one lacks a character that all items have.
+fn is_one_item(setting: Setting, parts: &[String]) -> bool {
+    let one_lacks = |required| parts.len() > 1 && parts.iter().any(|part| !part.contains(required));
+    match setting {
+        Setting::Scope => one_lacks('='),
+        Setting::Seed => one_lacks(':') && parts[0].starts_with("file:"),
+        _ => false,
     }
 }

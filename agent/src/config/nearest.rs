@@ -11,15 +11,19 @@ pub(super) fn hint(key: &str) -> String {
     // Underscores are the commonest slip; they don't count as an edit.
     let typed = key.to_ascii_lowercase().replace('_', "-");
     let known = || Setting::ALL.into_iter().filter(|setting| !setting.is_secret());
-    let distance =
-        |s: Setting| if s.alias() == Some(typed.as_str()) { 0 } else { edits(&typed, s.key()) };
-    let nearest = known().map(|s| (distance(s), s)).min();
-    match nearest {
-        Some((distance, setting)) if distance <= EDITS_MAX.min(setting.key().len() / 2) => {
-            format!("did you mean \"{setting}\"?")
-        }
-        _ => format!("known keys: {}", known().map(Setting::key).collect::<Vec<_>>().join(", ")),
+    let names = known().flat_map(|setting| [Some(setting.key()), setting.alias()]).flatten();
+    match closest(&typed, names).and_then(Setting::from_key) {
+        Some(setting) => format!("did you mean \"{setting}\"?"),
+        None => format!("known keys: {}", known().map(Setting::key).collect::<Vec<_>>().join(", ")),
     }
+}
+
+/// Returns the name that is closest to `typed`, if any is close enough to be a likely typo.
+pub(super) fn closest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    // Comparing lengths first keeps a huge input from costing time.
+    let similar = names.filter(|name| name.len().abs_diff(typed.len()) <= EDITS_MAX);
+    let (distance, name) = similar.map(|name| (edits(typed, name), name)).min()?;
+    (distance <= EDITS_MAX.min(name.len() / 2)).then_some(name)
 }
 
 /// Levenshtein distance, one row at a time. Both words are short: keys, not documents.

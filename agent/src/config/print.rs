@@ -6,6 +6,7 @@ use super::agent::{AgentConfig, HttpListen, MulticastConfig, NameConfig};
 use super::layer::{SettingSource, Sourced};
 use super::secret::SecretConfig;
 use super::setting::Setting;
+use super::value::format_size;
 use crate::telemetry::logs::LogFormat;
 
 /// Where the remark on the origin begins; longer values push it out.
@@ -75,7 +76,7 @@ fn shown(config: &AgentConfig, setting: Setting) -> (Shown, &SettingSource) {
         },
         Setting::ReplicatedLimit => {
             let limit = &config.replicated_limit;
-            (text(&format!("{}MiB", limit.value)), &limit.origin)
+            (text(&format_size(limit.value)), &limit.origin)
         }
         Setting::Gateway => match config.gateway.value {
             Some(addr) => (text(&addr.to_string()), &config.gateway.origin),

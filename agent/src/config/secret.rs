@@ -9,12 +9,15 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use weft::Key;
+use weft::text::{self, TextError};
+use weft_proto::id::Label;
 use weft_proto::key::Keyring;
 use zeroize::Zeroizing;
 
 use super::agent::AgentConfig;
 use super::error::ConfigError;
 use super::layer::Sourced;
+use super::path::expand_home;
 
 /// A few keys with remarks; anything larger is the wrong file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -25,19 +28,16 @@ pub(crate) struct Secret(Zeroizing<String>);
 
 impl Secret {
     pub(crate) fn new(text: &str) -> Self {
-        Self(Zeroizing::new(text.to_owned()))
+        Self(Zeroizing::new(text::trim(text).to_owned()))
     }
 
-    /// Reads text of at most so many bytes; more is refused, not cut.
+    /// Reads and decodes text. Input of more than `bytes_max` bytes is refused, not truncated.
     pub(crate) fn read(from: impl Read, bytes_max: u64) -> Result<Self, String> {
-        // Room for all of it at once, so that no copy is left behind by growing.
-        let room = usize::try_from(bytes_max).map_err(|_| "size limit is too large".to_owned())?;
-        let mut text = Zeroizing::new(String::with_capacity(room + 2));
-        let read = from.take(bytes_max + 1).read_to_string(&mut text);
-        if read.map_err(|error| format!("cannot read: {error}"))? > room {
-            return Err(format!("exceeds the limit of {bytes_max} bytes"));
+        match text::read_to_string(from, bytes_max) {
+            Ok(text) => Ok(Self(Zeroizing::new(text))),
+            Err(TextError::Io(error)) => Err(format!("cannot read: {error}")),
+            Err(error) => Err(error.to_string()),
         }
-        Ok(Self(text))
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -77,7 +77,7 @@ impl Sourced<SecretConfig> {
                 let parsed = read_secret(path).and_then(|secret| parse(secret.text()));
                 parsed.map(Some).map_err(|problem| ConfigError::BadValue {
                     origin,
-                    problem: format!("{}: {problem}", path.display()),
+                    problem: format!("{}: {problem}", secret_file_name(path)),
                 })
             }
         }
@@ -95,21 +95,19 @@ pub(crate) fn read_keys(config: &AgentConfig) -> Result<Vec<Key>, ConfigError> {
     Ok(config.keys.read(ring)?.unwrap_or_default())
 }
 
-/// One key a line; empty lines and what follows a `#` are left out.
+/// Parses one key per line, skipping blank lines and `#` comments.
 pub(crate) fn parse_keys(text: &str) -> Result<Vec<Key>, String> {
-    let mut keys = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let line = line.split('#').next().unwrap_or_default().trim();
-        if !line.is_empty() {
-            keys.push(line.parse().map_err(|error| {
-                format!("line {}: {error}; generate a key with `weft keys new`", number + 1)
-            })?);
-        }
-    }
+    let keys = text::entries(text).map(|(line, key)| parse_key(line, key));
+    let keys = keys.collect::<Result<Vec<_>, _>>()?;
     if keys.is_empty() {
         return Err("contains no key; generate one with `weft keys new`".to_owned());
     }
     Ok(keys)
+}
+
+fn parse_key(line: usize, text: &str) -> Result<Key, String> {
+    text.parse()
+        .map_err(|error| format!("line {line}: {error}; generate a key with `weft keys new`"))
 }
 
 /// Keys of links with other regions.
@@ -121,27 +119,24 @@ pub(crate) struct LinkKeys {
 }
 
 impl LinkKeys {
-    /// Lines as those of [`parse_keys`]; before its key one can name the region that it is for.
+    /// Parses lines of the form `KEY` or `REGION KEY`, skipping blank lines and `#` comments.
     fn parse(text: &str) -> Result<Self, String> {
         let mut keys = Self::default();
-        for (number, line) in text.lines().enumerate() {
-            let line = line.split('#').next().unwrap_or_default().trim();
-            if line.is_empty() {
-                continue;
-            }
-            let (region, key) = match line.split_once(char::is_whitespace) {
-                Some((region, key)) => (Some(region.to_owned()), key.trim()),
-                None => (None, line),
+        for (line, entry) in text::entries(text) {
+            let (region, key) = match entry.split_once(char::is_whitespace) {
+                Some((region, key)) => (Some(region), key),
+                None => (None, entry),
             };
-            let key = key.parse().map_err(|error| {
-                format!("line {}: {error}; generate a key with `weft keys new`", number + 1)
-            })?;
+            if region.is_some_and(|region| Label::new(region).is_err()) {
+                return Err(format!("line {line}: invalid region name; use REGION KEY, or KEY"));
+            }
+            let key = parse_key(line, key)?;
             let before = match region {
-                Some(region) => keys.by_region.insert(region, key),
+                Some(region) => keys.by_region.insert(region.to_owned(), key),
                 None => keys.usual.replace(key),
             };
             if before.is_some() {
-                return Err(format!("line {}: duplicate key entry for the same links", number + 1));
+                return Err(format!("line {line}: duplicate key entry for the same links"));
             }
         }
         Ok(keys)
@@ -167,9 +162,32 @@ pub(crate) fn read_link_keys(
     Ok(keys)
 }
 
-/// The text of a file that only its owner, and perhaps a group, may read.
+/// Detects an entry such as `US KEY` or `us: KEY`, which leaves the link to `us` on the default key.
+pub(super) fn link_key_warning(config: &AgentConfig) -> Option<String> {
+    let keys = config.link_key.read(LinkKeys::parse).ok()??;
+    let plain = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_lowercase();
+    let regions = config.links.value.iter().filter_map(|link| link.split('=').next());
+    regions.filter(|region| !keys.by_region.contains_key(*region)).find_map(|region| {
+        let entry = keys.by_region.keys().find(|entry| plain(entry) == plain(region))?;
+        let origin = &config.link_key.origin;
+        Some(format!("{origin}: the key for {entry:?} is not used; did you mean {region:?}?"))
+    })
+}
+
+/// Names a secret file in a message, unless the name may be the secret itself, given by mistake.
+pub(crate) fn secret_file_name(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    // File names of this length usually consist of words, and generated secrets have digits.
+    if text::may_be_secret(&name) && name.contains(|c: char| c.is_ascii_digit()) && !path.exists() {
+        return "the file (name not shown, because it looks like a secret)".to_owned();
+    }
+    path.display().to_string()
+}
+
+/// Reads a file that only its owner, and optionally its group, may read.
 pub(crate) fn read_secret(path: &Path) -> Result<Secret, String> {
-    let file = weft::file::open(path).map_err(|error| format!("cannot read: {error}"))?;
+    let file =
+        weft::file::open(&expand_home(path)?).map_err(|error| format!("cannot read: {error}"))?;
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt as _;

@@ -9,7 +9,7 @@ pub(crate) enum Shape {
     Text,
     /// A whole number: an integer in a file, and digits elsewhere.
     Number,
-    /// An array of strings; separated by commas in the environment, repeated as a flag.
+    /// Comma-separated strings. A flag can also be repeated, and a file can have an array.
     List,
     /// True or false.
     Switch,

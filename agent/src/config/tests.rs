@@ -63,15 +63,15 @@ fn file_mistakes_name_file_line_and_key() {
         ),
         ("\n\nseeds = []", "weft.toml:3: unknown key \"seeds\"; did you mean \"seed\"?"),
         ("bind = 7946", "weft.toml:1: bind must be a string, not an integer"),
-        ("seed = \"a:1\"", "weft.toml:1: seed must be an array of strings, not a string"),
+        ("seed = 1", "weft.toml:1: seed must be an array of strings, not an integer"),
         (
             "seed = [\"a:1\", 2]",
             "weft.toml:1: seed must be an array of strings only, not an integer",
         ),
         ("insecure = \"yes\"", "weft.toml:1: insecure must be true or false, not a string"),
         (
-            "bind = \"localhost:1\"",
-            "weft.toml:1: \"localhost:1\" is not an address: use IP:PORT, such as \
+            "bind = \"example:1\"",
+            "weft.toml:1: \"example:1\" is not an address: use IP:PORT, such as \
              127.0.0.1:7946 or [::1]:7946",
         ),
         (
@@ -295,10 +295,10 @@ fn alias_has_the_precedence_of_its_source() {
         let file = file::parse("f", &format!("{key} = \"1MiB\"")).expect("valid");
         let vars = environment::read(env(&[(variable, "2MiB")])).expect("valid");
         let limit = AgentConfig::resolve(&[&vars, &file]).expect("valid").replicated_limit;
-        assert_eq!((limit.value, limit.origin.to_string()), (2, variable.to_owned()));
+        assert_eq!((limit.value, limit.origin.to_string()), (2 << 20, variable.to_owned()));
         let flags = flag(Setting::ReplicatedLimit, "3MiB");
         let config = load(&flags, env(&[(variable, "2MiB")]), None).expect("valid");
-        assert_eq!(config.replicated_limit.value, 3);
+        assert_eq!(config.replicated_limit.value, 3 << 20);
     }
 }
 
@@ -325,9 +325,20 @@ fn sizes_have_a_unit_and_a_range() {
         let layer = file::parse("f", &format!("replicated-limit = \"{text}\"")).expect("valid");
         AgentConfig::resolve(&[&layer]).map(|config| config.replicated_limit.value)
     };
-    assert_eq!(limit("512MiB").ok(), Some(512));
-    assert_eq!(limit("2 GiB").ok(), Some(2_048));
-    for wrong in ["", "512", "0MiB", "-1GiB", "1025GiB", "4194304GiB", "2GB"] {
+    for (text, bytes) in [
+        ("512MiB", 512 << 20),
+        ("512Mi", 512 << 20),
+        ("2 GiB", 2 << 30),
+        ("1.5GiB", 3 << 29),
+        ("1TiB", 1 << 40),
+        ("512MB", 512_000_000),
+        ("2g", 2_000_000_000),
+        ("1.1mib", 1_153_434),
+    ] {
+        assert_eq!(limit(text).ok(), Some(bytes), "{text}");
+        assert_eq!(value::size(&value::format_size(bytes)), Ok(bytes));
+    }
+    for wrong in ["", "512", "0MiB", "-1GiB", "1025GiB", "4194304GiB", "1,5GB", "2XB", "infGB"] {
         let refusal = limit(wrong).expect_err(wrong).to_string();
         assert!(refusal.starts_with("f:1: ") && refusal.contains("1024GiB"), "{refusal}");
     }

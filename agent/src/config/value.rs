@@ -2,16 +2,31 @@
 
 use std::net::SocketAddr;
 
-use weft::SeedSpec;
+use weft::text::{excerpt, trim};
 
-/// A tebibyte.
-const SIZE_MIB_MAX: u32 = 1 << 20;
+const MIB: u64 = 1 << 20;
+/// 1 MB to 1 TiB.
+const SIZE_RANGE: std::ops::RangeInclusive<u64> = 1_000_000..=1 << 40;
 
-/// `ip:port`; port 0 asks the system for a free one.
+/// Parses `IP:PORT`, `localhost:PORT`, or `:PORT` for all IPv4 addresses.
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| {
-        format!("\"{text}\" is not an address: use IP:PORT, such as 127.0.0.1:7946 or [::1]:7946")
+    let numeric = match trim(text).split_once(':') {
+        Some(("", port)) => format!("0.0.0.0:{port}"),
+        Some((host, port)) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
+        _ => trim(text).to_owned(),
+    };
+    numeric.parse().map_err(|_| {
+        let text = excerpt(text);
+        format!("{text} is not an address: use IP:PORT, such as 127.0.0.1:7946 or [::1]:7946")
     })
+}
+
+/// Removes `SCHEME://` and a trailing slash from an address that is written as a URL.
+pub(super) fn without_scheme<'a>(text: &'a str, scheme: &str) -> &'a str {
+    match trim(text).split_once("://") {
+        Some((given, rest)) if given.eq_ignore_ascii_case(scheme) => rest.trim_end_matches('/'),
+        _ => trim(text),
+    }
 }
 
 /// An address that others can send to.
@@ -34,29 +49,42 @@ pub(super) fn group(text: &str) -> Result<SocketAddr, String> {
     Ok(addr)
 }
 
-/// A place to look for peers. Whether a name resolves is found out later, for ever.
-pub(super) fn seed(text: &str) -> Result<String, String> {
-    text.parse().map(|seed: SeedSpec| seed.to_string()).map_err(|error| error.to_string())
-}
-
-/// The words for yes and no that people put into environment variables.
-pub(super) fn switch(text: &str) -> Result<bool, String> {
+/// Parses a boolean in a flag or an environment variable.
+pub(crate) fn switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("\"{text}\" is not a boolean: use true or false")),
+        _ => Err(format!("{} is not a boolean: use true or false", excerpt(text))),
     }
 }
 
-/// A size such as `512MiB` or `2GiB`, in MiB.
-pub(super) fn mebibytes(text: &str) -> Result<u32, String> {
-    let read = |digits: &str, unit: u32| digits.trim_end().parse::<u32>().ok()?.checked_mul(unit);
-    let size = match (text.strip_suffix("MiB"), text.strip_suffix("GiB")) {
-        (Some(digits), _) => read(digits, 1),
-        (_, Some(digits)) => read(digits, 1_024),
-        _ => None,
+/// Parses a size in bytes. `Mi` and `MiB` are powers of 1,024; `M` and `MB` are powers of 1,000.
+///
+/// The unit is required, because a plain `512` is as likely to mean megabytes as bytes.
+pub(super) fn size(text: &str) -> Result<u64, String> {
+    let bytes = || {
+        let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+        let unit = trim(unit).to_ascii_lowercase();
+        let prefix = unit.strip_suffix('b').unwrap_or(&unit);
+        let power = |prefixes: [&str; 5], base: f64| {
+            (0..).zip(prefixes).find(|(_, known)| *known == prefix).map(|(n, _)| base.powi(n))
+        };
+        let factor = power(["", "k", "m", "g", "t"], 1_000.0)
+            .or_else(|| power(["", "ki", "mi", "gi", "ti"], 1_024.0))?;
+        // The cast saturates, so negative and huge sizes are out of range.
+        Some((trim(number).parse::<f64>().ok()? * factor).round() as u64)
     };
-    size.filter(|size| (1..=SIZE_MIB_MAX).contains(size)).ok_or_else(|| {
-        format!("\"{text}\" is not a valid size: use 1MiB to 1024GiB, such as 512MiB or 2GiB")
+    bytes().filter(|bytes| SIZE_RANGE.contains(bytes)).ok_or_else(|| {
+        let text = excerpt(text);
+        format!("{text} is not a valid size: use 1MB to 1024GiB, such as 512MiB, 512MB or 1.5GiB")
     })
+}
+
+/// Formats a size exactly, in a form that [`size`] accepts.
+pub(super) fn format_size(bytes: u64) -> String {
+    match (bytes % MIB, bytes % 1_000_000) {
+        (0, _) => format!("{}MiB", bytes / MIB),
+        (_, 0) => format!("{}MB", bytes / 1_000_000),
+        _ => format!("{bytes}B"),
+    }
 }

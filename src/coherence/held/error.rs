@@ -126,7 +126,7 @@ pub enum ReplicatedError {
         error: io::Error,
     },
     /// The time to live is too long. Nothing was changed.
-    #[error("time to live of {ttl:?} is too long; the limit is {max:?}")]
+    #[error("time to live of {} is too long; the limit is {}", crate::text::duration::format(*.ttl), crate::text::duration::format(*.max))]
     Ttl {
         /// The requested time to live.
         ttl: Duration,

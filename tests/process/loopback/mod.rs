@@ -22,6 +22,7 @@ mod refusals;
 mod regions;
 mod released;
 mod restarts;
+mod settings;
 mod shipped;
 mod stale;
 mod stopping;
