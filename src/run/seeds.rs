@@ -449,7 +449,7 @@ mod tests {
             ("host:port", "not a number"),
             (":7946", "the host is missing"),
             ("a b:7946", "characters"),
-            ("http://host:7946", "characters"),
+            ("http://host:7946", "remove the scheme"),
             ("10.0.0.300:7946", "neither"),
         ] {
             let error = text.parse::<SeedSpec>().unwrap_err().to_string();
