@@ -1,7 +1,7 @@
 //! The interface between a follower and a database.
 //!
 //! A follower has two connections. The listener receives notifications. The control connection
-//! sends heartbeats and checks the server, so a heartbeat takes the path of another client's change.
+//! sends heartbeats and checks the server, so a heartbeat travels like another client's change.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Warns and invalidates while a follower has no proof that events reach it.
 //!
 //! Without events, only invalidating the whole namespace bounds staleness. To keep one broken
-//! connection from emptying every cache, a disconnected follower first asks through the mesh whether
-//! another follower still listens to the same server. The request names the last publisher whose
-//! heartbeat it received. A publisher's ID belongs to one connection, so only followers of that
-//! server know it.
+//! connection from emptying every cache, a disconnected follower first asks through the mesh
+//! whether another follower still listens to the same server. The request names the last publisher
+//! whose heartbeat it received. A publisher's ID belongs to one connection, so only followers of
+//! that server know it.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -236,7 +236,8 @@ impl Election {
             (self.is_publisher, self.published) = (false, 0);
         }
         let position = self.buffer.iter().position(|event| {
-            matches!(event, Event::Heartbeat(old) if old.sender == sender && old.number == checkpoint)
+            let Event::Heartbeat(old) = event else { return false };
+            old.sender == sender && old.number == checkpoint
         });
         if let Some(position) = position {
             self.discard(position + 1);

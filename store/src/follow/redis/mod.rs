@@ -30,7 +30,9 @@ use super::{ChannelName, follow};
 ///
 /// ```no_run
 /// # async fn example(mesh: weft::Mesh, client: redis::Client) {
-/// tokio::spawn(async move { weft_store::follow_redis(&mesh, "users", &client, 0, "users:").await });
+/// tokio::spawn(async move {
+///     weft_store::follow_redis(&mesh, "users", &client, 0, "users:").await;
+/// });
 /// # }
 /// ```
 ///
@@ -40,8 +42,8 @@ use super::{ChannelName, follow};
 /// # Requirements
 ///
 /// Enable keyspace notifications with `notify-keyspace-events KA` in the server's configuration
-/// file. `CONFIG SET` alone does not survive a restart. Redis reports an expired key when it removes
-/// the key.
+/// file. `CONFIG SET` alone does not survive a restart. Redis reports an expired key when it
+/// removes the key.
 ///
 /// The follower checks the server every second with `CONFIG GET` and `INFO`. If either command is
 /// forbidden, it instead writes short-lived keys that start with `weft:probe:` and waits for their
