@@ -2,6 +2,8 @@
 
 #[path = "stores/cluster.rs"]
 mod cluster;
+#[path = "stores/file.rs"]
+mod file;
 #[path = "stores/follow.rs"]
 mod follow;
 #[path = "stores/follow_redis.rs"]

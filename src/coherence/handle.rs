@@ -352,6 +352,13 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         self.shared.space.name.as_str()
     }
 
+    /// Returns a number that is equal for all live handles of one cache, and only for those.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn instance_id(&self) -> usize {
+        Arc::as_ptr(&self.shared).addr()
+    }
+
     pub(super) fn name(&self) -> &Namespace {
         &self.shared.space.name
     }

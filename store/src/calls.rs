@@ -1,8 +1,11 @@
-//! Timeouts, retries and a circuit breaker around store calls.
+//! Timeouts, retries and circuit breakers around store calls.
 //!
-//! After [`FAILURES_MAX`] consecutive transient failures the breaker opens, and calls fail
+//! After [`FAILURES_MAX`] consecutive transient failures a breaker opens, and calls fail
 //! immediately for [`RETRY_AFTER`]. Then one call probes the store while the others still fail.
 //! Callers do not wait for a store that is down, and a recovering store is not flooded.
+//!
+//! Each [`Operation`] has its own breaker, because a read-only store still serves reads, and a full
+//! one also accepts deletes.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,18 +15,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBuilder};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
-/// Failures in a row after which the store counts as down, and for how long it is left alone then.
+/// Consecutive failures that open a breaker, and the time until it admits a probe.
 const FAILURES_MAX: u32 = 5;
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How often something is tried once more, and after how long at first.
+/// Retries after the first attempt, and the delay before the first retry.
 const RETRIES: usize = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Write attempts in flight. Bounds the memory of writes that hang and cannot be cancelled.
+const WRITES_MAX: usize = 65_536;
+
+/// Timeout of background calls. They may be slow, but a dead connection must not stop them forever.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn delays() -> impl Iterator<Item = Duration> {
     let delays = ExponentialBuilder::new().with_min_delay(RETRY_DELAY).with_max_times(RETRIES);
@@ -32,7 +41,7 @@ fn delays() -> impl Iterator<Item = Duration> {
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
 
-/// A store of any type.
+/// The object-safe form of [`Store`].
 trait AnyStore: Send + Sync {
     fn get_many<'a>(&'a self, keys: &'a [&'a [u8]]) -> BoxFuture<'a, Vec<Option<Stored>>>;
     fn write<'a>(&'a self, changes: &'a [Change]) -> BoxFuture<'a, ()>;
@@ -43,6 +52,7 @@ trait AnyStore: Send + Sync {
         limit: usize,
     ) -> BoxFuture<'a, Page>;
     fn sweep(&self) -> BoxFuture<'_, ()>;
+    fn settle_writes(&self) -> BoxFuture<'_, ()>;
 }
 
 impl<S: Store> AnyStore for S {
@@ -66,78 +76,92 @@ impl<S: Store> AnyStore for S {
     fn sweep(&self) -> BoxFuture<'_, ()> {
         Box::pin(Store::sweep(self))
     }
+
+    fn settle_writes(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Store::settle_writes(self))
+    }
 }
 
-/// A store, and how it has answered lately.
+/// A store with its circuit breakers and call counters.
 pub(crate) struct Calls {
     store: Box<dyn AnyStore>,
-    /// For each try.
+    fences_writes: bool,
+    /// The timeout of each attempt.
     pub(crate) timeout: Duration,
-    breaker: Mutex<Breaker>,
+    /// Indexed by [`Operation`].
+    breakers: Mutex<[Breaker; 3]>,
+    write_permits: Arc<Semaphore>,
     calls: AtomicU64,
     failed: AtomicU64,
 }
 
+/// A write, shared by its caller and its attempts.
+///
+/// It is dropped when the caller has returned or been cancelled, and no attempt is running.
+pub(crate) struct Write {
+    changes: Arc<[Change]>,
+    /// Whether the store may have applied an attempt without the caller learning of it. Only the
+    /// caller changes this, and dropping the `Arc` publishes it.
+    is_in_doubt: AtomicBool,
+    on_end: Option<Box<dyn FnOnce(bool) + Send + Sync>>,
+}
+
+#[derive(Clone, Copy)]
+enum Operation {
+    Read,
+    /// A write that sets at least one value.
+    Put,
+    Delete,
+}
+
 #[derive(Debug, Default)]
 struct Breaker {
-    /// In a row.
-    failures: u32,
-    /// Until when nothing is asked, once there were too many.
-    until: Option<Instant>,
-    /// Somebody tries whether the store is back.
-    is_tried: bool,
+    consecutive_failures: u32,
+    /// While the breaker is open, the earliest time of the next probe.
+    open_until: Option<Instant>,
+    is_probing: bool,
+}
+
+impl Write {
+    /// `on_end` runs when the write is dropped, and receives `true` if its outcome is unknown.
+    pub(crate) fn new(
+        changes: Arc<[Change]>,
+        on_end: impl FnOnce(bool) + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let is_in_doubt = AtomicBool::new(false);
+        Arc::new(Self { changes, is_in_doubt, on_end: Some(Box::new(on_end)) })
+    }
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        if let Some(on_end) = self.on_end.take() {
+            on_end(*self.is_in_doubt.get_mut());
+        }
+    }
+}
+
+impl Operation {
+    fn of(changes: &[Change]) -> Self {
+        if changes.iter().any(|change| change.value.is_some()) { Self::Put } else { Self::Delete }
+    }
 }
 
 impl Calls {
     pub(crate) fn new(store: impl Store, timeout: Duration) -> Self {
-        let (calls, failed) = Default::default();
-        Self { store: Box::new(store), timeout, breaker: Mutex::default(), calls, failed }
+        Self {
+            fences_writes: store.fences_writes(),
+            store: Box::new(store),
+            timeout,
+            breakers: Mutex::default(),
+            write_permits: Arc::new(Semaphore::new(WRITES_MAX)),
+            calls: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+        }
     }
 
     pub(crate) async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
-        self.call(|store| store.get_many(keys)).await
-    }
-
-    /// Has the store make changes, each try in a task and for `patience`: what was begun is not given up with its caller. When nothing
-    /// more can happen `ended` is told whether the store may have them though their writer was told otherwise, or nothing.
-    pub(crate) async fn write(
-        self: &Arc<Self>,
-        changes: Arc<[Change]>,
-        patience: Duration,
-        ended: impl Fn(bool) + Send + Sync + 'static,
-    ) -> Result<(), StoreError> {
-        let fate = Arc::new(Fate { is_doubtful: AtomicBool::new(false), ended });
-        let mut delays = delays();
-        loop {
-            let mut attempt = Attempt::begin(self)?;
-            let (answer, answered) = oneshot::channel();
-            let (calls, of, shared) = (Arc::clone(self), Arc::clone(&changes), Arc::clone(&fate));
-            tokio::spawn(async move {
-                let written = calls.store.write(&of).await;
-                if let Err(_late) = answer.send(written) {
-                    shared.is_doubtful.store(true, Relaxed);
-                }
-            });
-            let written = timeout(patience, answered).await;
-            let is_late = written.is_err();
-            let written = written.unwrap_or_else(|_| Ok(Err(self.late())));
-            let written = written.unwrap_or_else(|_| {
-                // Before or after it had made them.
-                fate.is_doubtful.store(true, Relaxed);
-                Err(StoreError::Permanent("the store implementation panicked".into()))
-            });
-            attempt.ended(&written);
-            drop(attempt);
-            let has_failed = matches!(written, Err(StoreError::Transient(_)));
-            if has_failed {
-                fate.is_doubtful.store(true, Relaxed);
-            }
-            // One that is late goes on, and another one beside it would help nobody.
-            match delays.next().filter(|_| has_failed && !is_late && !self.is_down()) {
-                Some(delay) => sleep(delay).await,
-                None => return written,
-            }
-        }
+        self.read(|store| store.get_many(keys)).await
     }
 
     pub(crate) async fn scan(
@@ -146,116 +170,208 @@ impl Calls {
         from: Option<&[u8]>,
         limit: usize,
     ) -> Result<Page, StoreError> {
-        self.call(|store| store.scan(prefix, from, limit)).await
+        self.read(|store| store.scan(prefix, from, limit)).await
     }
 
-    /// Takes as long as it takes, and says nothing of how the store fares.
+    /// Returns `true` if the store responds to a read, even with a permanent error.
+    pub(crate) async fn is_reachable(&self) -> bool {
+        !self.get_many(&[b"?"]).await.is_err_and(|error| error.is_transient())
+    }
+
+    /// Sends a write, and retries it after transient errors other than a timeout.
+    pub(crate) async fn write(self: &Arc<Self>, write: Arc<Write>) -> Result<(), StoreError> {
+        let (operation, mut delays) = (Operation::of(&write.changes), delays());
+        loop {
+            let attempt = Attempt::begin(self, operation)?;
+            let response = self.send(&write, self.timeout).await;
+            // A timed-out attempt may still be running, and a retry could overtake it.
+            let can_retry = matches!(response, Some(Err(StoreError::Transient(_))));
+            let result = response.unwrap_or_else(|| Err(timed_out(self.timeout)));
+            attempt.end(&result);
+            match delays.next().filter(|_| can_retry && !self.is_open(operation)) {
+                Some(delay) => sleep(delay).await,
+                None => return result,
+            }
+        }
+    }
+
+    /// Makes one attempt to send a queued write, and returns `None` if it times out.
+    ///
+    /// The queue paces itself and bypasses the breaker. Otherwise one write that keeps failing
+    /// would hold the breaker open for all others.
+    pub(crate) async fn replay(
+        self: &Arc<Self>,
+        write: Arc<Write>,
+        limit: Duration,
+    ) -> Option<Result<(), StoreError>> {
+        self.calls.fetch_add(1, Relaxed);
+        let response = self.send(&write, limit).await;
+        if matches!(response, None | Some(Err(StoreError::Transient(_)))) {
+            self.failed.fetch_add(1, Relaxed);
+        } else {
+            self.record_response(Operation::of(&write.changes));
+        }
+        response
+    }
+
     pub(crate) async fn sweep(&self) -> Result<(), StoreError> {
-        self.store.sweep().await
+        within(BACKGROUND_TIMEOUT, self.store.sweep()).await
     }
 
-    /// Whether nothing is asked of the store now.
+    pub(crate) async fn settle_writes(&self) -> Result<(), StoreError> {
+        within(BACKGROUND_TIMEOUT, self.store.settle_writes()).await
+    }
+
+    /// Fails if the breaker would reject `changes` now.
+    pub(crate) fn check_breaker(&self, changes: &[Change]) -> Result<(), StoreError> {
+        self.lock()[Operation::of(changes) as usize].check()
+    }
+
+    /// Returns `true` if any breaker is open.
     pub(crate) fn is_down(&self) -> bool {
-        self.lock().until.is_some()
+        self.lock().iter().any(|breaker| breaker.open_until.is_some())
     }
 
-    /// Calls, and those that failed for now.
+    /// Returns the number of attempts, and of those that timed out or failed transiently.
     pub(crate) fn counts(&self) -> [u64; 2] {
         [&self.calls, &self.failed].map(|count| count.load(Relaxed))
     }
 
-    async fn call<'a, T>(
+    /// Runs one attempt in a task that outlives a cancelled caller. Returns `None` on a timeout.
+    async fn send(
+        self: &Arc<Self>,
+        write: &Arc<Write>,
+        limit: Duration,
+    ) -> Option<Result<(), StoreError>> {
+        let Ok(permit) = Arc::clone(&self.write_permits).try_acquire_owned() else {
+            let error = format!("{WRITES_MAX} earlier writes have not completed");
+            return Some(Err(StoreError::Transient(error.into())));
+        };
+        let was_in_doubt = write.is_in_doubt.swap(true, Relaxed);
+        let (respond, response) = oneshot::channel();
+        let (calls, shared) = (Arc::clone(self), Arc::clone(write));
+        tokio::spawn(async move {
+            let _permit = permit;
+            let mut attempt = calls.store.write(&shared.changes);
+            let result = timeout(limit, &mut attempt).await.ok();
+            // Sending fails if the caller was cancelled, which leaves the write in doubt.
+            if result.is_none() && !calls.fences_writes {
+                let _ = respond.send(None);
+                let _ = attempt.await;
+            } else {
+                // Release the keys first, so that the caller's next write does not have to wait.
+                drop(attempt);
+                drop(shared);
+                let _ = respond.send(result);
+            }
+        });
+        let Ok(response) = response.await else {
+            return Some(Err(StoreError::Permanent("the store implementation panicked".into())));
+        };
+        if matches!(response, Some(Ok(()) | Err(StoreError::Permanent(_)))) {
+            write.is_in_doubt.store(was_in_doubt, Relaxed);
+        }
+        response
+    }
+
+    async fn read<'a, T>(
         &'a self,
-        ask: impl Fn(&'a dyn AnyStore) -> BoxFuture<'a, T>,
+        call: impl Fn(&'a dyn AnyStore) -> BoxFuture<'a, T>,
     ) -> Result<T, StoreError> {
         let mut delays = delays();
         loop {
-            let answered = self.try_once(&ask).await;
-            match (answered, delays.next()) {
-                (Err(StoreError::Transient(_)), Some(delay)) if !self.is_down() => {
+            let attempt = Attempt::begin(self, Operation::Read)?;
+            let result = within(self.timeout, call(&*self.store)).await;
+            attempt.end(&result);
+            match (result, delays.next()) {
+                (Err(StoreError::Transient(_)), Some(delay)) if !self.is_open(Operation::Read) => {
                     sleep(delay).await;
                 }
-                (answered, _) => return answered,
+                (result, _) => return result,
             }
         }
     }
 
-    async fn try_once<'a, T>(
-        &'a self,
-        ask: impl Fn(&'a dyn AnyStore) -> BoxFuture<'a, T>,
-    ) -> Result<T, StoreError> {
-        let mut attempt = Attempt::begin(self)?;
-        let answered = timeout(self.timeout, ask(&*self.store)).await;
-        let answered = answered.unwrap_or_else(|_| Err(self.late()));
-        attempt.ended(&answered);
-        answered
+    fn is_open(&self, operation: Operation) -> bool {
+        self.lock()[operation as usize].open_until.is_some()
     }
 
-    fn late(&self) -> StoreError {
-        StoreError::Transient(format!("timed out after {:?}", self.timeout).into())
+    /// Resets the breaker of an operation that succeeded or failed permanently.
+    ///
+    /// Also closes the other breakers if this ends an outage or their probe is due, so that a rare
+    /// operation does not leave the store marked as down. They keep their failure counts, and one
+    /// more failure reopens them.
+    fn record_response(&self, operation: Operation) {
+        let mut breakers = self.lock();
+        let own = &mut breakers[operation as usize];
+        own.consecutive_failures = 0;
+        let has_recovered = own.open_until.take().is_some();
+        for other in breakers.iter_mut() {
+            let is_probing = other.is_probing;
+            other.open_until.take_if(|at| has_recovered || (!is_probing && *at <= Instant::now()));
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Breaker> {
-        self.breaker.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// What becomes of a write, shared by all that may still do it.
-struct Fate<F: Fn(bool)> {
-    is_doubtful: AtomicBool,
-    ended: F,
-}
-
-impl<F: Fn(bool)> Drop for Fate<F> {
-    fn drop(&mut self) {
-        (self.ended)(self.is_doubtful.load(Relaxed));
+    fn lock(&self) -> MutexGuard<'_, [Breaker; 3]> {
+        self.breakers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// One try. What it came to is noted when it is dropped.
+impl Breaker {
+    fn check(&self) -> Result<(), StoreError> {
+        if self.open_until.is_some_and(|until| self.is_probing || Instant::now() < until) {
+            let open = "the circuit breaker is open after repeated failures";
+            return Err(StoreError::Transient(open.into()));
+        }
+        Ok(())
+    }
+}
+
+async fn within<T>(limit: Duration, call: BoxFuture<'_, T>) -> Result<T, StoreError> {
+    timeout(limit, call).await.unwrap_or_else(|_| Err(timed_out(limit)))
+}
+
+fn timed_out(limit: Duration) -> StoreError {
+    StoreError::Transient(format!("timed out after {limit:?}").into())
+}
+
+/// An attempt that a breaker has admitted. A cancelled attempt counts as neither outcome.
 struct Attempt<'a> {
     calls: &'a Calls,
-    /// Not known where its caller gave up, or the store panicked.
-    has_failed: Option<bool>,
+    operation: Operation,
+    is_probe: bool,
 }
 
 impl<'a> Attempt<'a> {
-    fn begin(calls: &'a Calls) -> Result<Self, StoreError> {
-        let mut breaker = calls.lock();
-        if let Some(until) = breaker.until {
-            if breaker.is_tried || Instant::now() < until {
-                let open = "the circuit breaker is open after repeated failures";
-                return Err(StoreError::Transient(open.into()));
-            }
-            breaker.is_tried = true;
-        }
+    fn begin(calls: &'a Calls, operation: Operation) -> Result<Self, StoreError> {
+        let breaker = &mut calls.lock()[operation as usize];
+        breaker.check()?;
+        let is_probe = breaker.open_until.is_some();
+        breaker.is_probing |= is_probe;
         calls.calls.fetch_add(1, Relaxed);
-        Ok(Self { calls, has_failed: None })
+        Ok(Self { calls, operation, is_probe })
     }
 
-    fn ended<T>(&mut self, answered: &Result<T, StoreError>) {
-        let has_failed = answered.as_ref().is_err_and(StoreError::is_transient);
-        self.has_failed = Some(has_failed);
-        self.calls.failed.fetch_add(has_failed.into(), Relaxed);
-        if let (Err(error), true) = (answered, has_failed && !self.calls.is_down()) {
+    fn end<T>(self, result: &Result<T, StoreError>) {
+        let Err(error @ StoreError::Transient(_)) = result else {
+            return self.calls.record_response(self.operation);
+        };
+        self.calls.failed.fetch_add(1, Relaxed);
+        if !self.calls.is_open(self.operation) {
             tracing::warn!(%error, "store call failed");
+        }
+        let breaker = &mut self.calls.lock()[self.operation as usize];
+        breaker.consecutive_failures = breaker.consecutive_failures.saturating_add(1);
+        if breaker.consecutive_failures >= FAILURES_MAX {
+            breaker.open_until = Some(Instant::now() + RETRY_AFTER);
         }
     }
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        let mut breaker = self.calls.lock();
-        breaker.is_tried = false;
-        match self.has_failed {
-            None => {}
-            Some(false) => *breaker = Breaker::default(),
-            Some(true) => {
-                breaker.failures = breaker.failures.saturating_add(1);
-                if breaker.failures >= FAILURES_MAX {
-                    breaker.until = Some(Instant::now() + RETRY_AFTER);
-                }
-            }
+        if self.is_probe {
+            self.calls.lock()[self.operation as usize].is_probing = false;
         }
     }
 }

@@ -1,14 +1,14 @@
 //! An in-memory store for tests and single-process services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-use crate::store::{Change, Page, Store, StoreError, Stored};
+use crate::store::{Change, PAGE_BYTES_MAX, Page, Store, StoreError, Stored};
 
-/// Until when a value is there.
+/// A value and its expiry time.
 type Kept = (Stored, Option<Instant>);
 
 /// An in-memory store for tests and single-process services.
@@ -23,7 +23,37 @@ pub struct MemoryStore {
 #[derive(Debug, Default)]
 struct State {
     values: BTreeMap<Vec<u8>, Kept>,
+    /// The keys that expire, so that a sweep visits no others.
+    expiry: BTreeSet<(Instant, Vec<u8>)>,
     bytes: usize,
+}
+
+impl State {
+    fn insert(&mut self, key: &[u8], value: &Stored) {
+        let until = value.ttl.and_then(|ttl| Instant::now().checked_add(ttl));
+        self.expiry.extend(until.map(|until| (until, key.to_vec())));
+        self.bytes += size(key, value);
+        self.values.insert(key.to_vec(), (value.clone(), until));
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        let Some((key, (value, until))) = self.values.remove_entry(key) else { return };
+        self.bytes -= size(&key, &value);
+        if let Some(until) = until {
+            self.expiry.remove(&(until, key));
+        }
+    }
+
+    fn remove_expired(&mut self) {
+        let now = Instant::now();
+        while let Some((_, key)) = self.expiry.first().filter(|(until, _)| *until <= now).cloned() {
+            self.remove(&key);
+        }
+    }
+}
+
+fn size(key: &[u8], value: &Stored) -> usize {
+    key.len() + value.bytes.len()
 }
 
 impl Default for MemoryStore {
@@ -36,7 +66,8 @@ impl Default for MemoryStore {
 impl MemoryStore {
     /// Creates a store for up to `limit` bytes of keys and values.
     ///
-    /// Writes beyond the limit fail with [`StoreError::Permanent`].
+    /// A write that does not fit fails with [`StoreError::Transient`], or with
+    /// [`StoreError::Permanent`] if it would not fit into an empty store either.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { limit, state: Mutex::default() }
@@ -47,7 +78,7 @@ impl MemoryStore {
     }
 }
 
-/// What a value is by now, if it is there.
+/// Returns the value with its remaining time to live, unless it has expired.
 fn now(kept: &Kept) -> Option<Stored> {
     let (stored, until) = kept;
     let left = until.map(|until| until.saturating_duration_since(Instant::now()));
@@ -62,7 +93,7 @@ impl Store for MemoryStore {
 
     async fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
         let mut state = self.lock();
-        let size = |key: &[u8], value: &Stored| key.len() + value.bytes.len();
+        state.remove_expired();
         let (mut more, mut less) = (0, 0);
         for Change { key, value } in changes {
             more += value.as_ref().map_or(0, |value| size(key, value));
@@ -72,16 +103,14 @@ impl Store for MemoryStore {
         if bytes > self.limit && more > less {
             let full =
                 format!("{bytes} bytes would exceed the memory limit of {} bytes", self.limit);
-            return Err(StoreError::Permanent(full.into()));
+            let kind =
+                if more > self.limit { StoreError::Permanent } else { StoreError::Transient };
+            return Err(kind(full.into()));
         }
-        state.bytes = bytes;
         for Change { key, value } in changes {
-            match value {
-                None => drop(state.values.remove(key)),
-                Some(value) => {
-                    let until = value.ttl.and_then(|ttl| Instant::now().checked_add(ttl));
-                    state.values.insert(key.clone(), (value.clone(), until));
-                }
+            state.remove(key);
+            if let Some(value) = value {
+                state.insert(key, value);
             }
         }
         Ok(())
@@ -96,10 +125,14 @@ impl Store for MemoryStore {
         let state = self.lock();
         let from = from.map_or(Bound::Included(prefix), Bound::Excluded);
         let mut found = state.values.range::<[u8], _>((from, Bound::Unbounded));
-        let mut page = Page::default();
+        let (mut page, mut bytes) = (Page::default(), 0);
         for (key, kept) in found.by_ref().take(limit.max(1)) {
             if !key.starts_with(prefix) {
                 return Ok(Page { next: None, ..page });
+            }
+            bytes += size(key, &kept.0);
+            if bytes > PAGE_BYTES_MAX && page.next.is_some() {
+                return Ok(page);
             }
             page.next = Some(key.clone());
             page.entries.extend(now(kept).map(|stored| (key.clone(), stored)));
@@ -111,11 +144,7 @@ impl Store for MemoryStore {
     }
 
     async fn sweep(&self) -> Result<(), StoreError> {
-        let mut state = self.lock();
-        let before = Instant::now();
-        state.values.retain(|_, (_, until)| until.is_none_or(|until| until > before));
-        state.bytes =
-            state.values.iter().map(|(key, (value, _))| key.len() + value.bytes.len()).sum();
+        self.lock().remove_expired();
         Ok(())
     }
 }

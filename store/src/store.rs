@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+/// The bytes of keys and values at which a page of results is cut short.
+pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
+
 /// An encoded value in a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {

@@ -44,6 +44,8 @@ struct Rules {
     silent_before: usize,
     silent_from: Option<usize>,
     responses_silent_before: usize,
+    /// The number of reads from clients until a silence begins.
+    requests_until_silence: Option<usize>,
     cut_before: usize,
     clients_cut_before: usize,
 }
@@ -88,6 +90,12 @@ impl Proxy {
         self.shared.rules.send_modify(|rules| rules.silent_before = self.accepted());
     }
 
+    /// Forwards `count` more reads from clients, and then calls [`Self::silence_existing`]. If a
+    /// client waits for each response, this selects the request that stays in the network.
+    pub(crate) fn silence_after_requests(&self, count: usize) {
+        self.shared.rules.send_modify(|rules| rules.requests_until_silence = Some(count));
+    }
+
     /// Accepts new connections, but holds all their traffic.
     pub(crate) fn silence_new(&self) {
         self.shared.rules.send_modify(|rules| rules.silent_from = Some(self.accepted()));
@@ -109,7 +117,7 @@ impl Proxy {
     pub(crate) fn release(&self) {
         self.shared.rules.send_modify(|rules| {
             (rules.silent_before, rules.responses_silent_before) = (0, 0);
-            rules.silent_from = None;
+            (rules.silent_from, rules.requests_until_silence) = (None, None);
         });
     }
 
@@ -160,6 +168,17 @@ impl Rules {
 }
 
 impl Shared {
+    fn count_request(&self) {
+        self.rules.send_if_modified(|rules| {
+            let Some(left) = rules.requests_until_silence else { return false };
+            rules.requests_until_silence = left.checked_sub(1);
+            if left == 0 {
+                rules.silent_before = self.accepted.load(SeqCst);
+            }
+            true
+        });
+    }
+
     async fn until(&self, condition: impl FnMut(&Rules) -> bool) {
         self.rules.subscribe().wait_for(condition).await.expect("`self` owns the sender");
     }
@@ -218,6 +237,9 @@ async fn forward(
     let (sender, mut chunks) = mpsc::channel(BUFFERED_CHUNKS);
     let receive = async move {
         while let Some(chunk) = read(from).await {
+            if direction == Direction::Requests {
+                shared.count_request();
+            }
             let rules = shared.rules.borrow().clone();
             if rules.is_silent(number, direction) {
                 shared.held_bytes.fetch_add(chunk.len(), SeqCst);

@@ -9,16 +9,18 @@ use tokio::time::{MissedTickBehavior, interval};
 use weft::{CacheBuilder, CacheError, Codec, LoadingBuilder};
 
 use super::compare::Differences;
-use super::owed::Owed;
+use super::doubts::Doubts;
+use super::order::{Order, Scope};
+use super::owed::{Owed, Writer};
 use super::rows::{FromStore, Rows, TagsOf};
 use super::{Shared, StoredCache};
 use crate::calls::Calls;
 use crate::store::Store;
 
-/// How long a call of the store may take, unless configured.
+/// The default timeout of a store call.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often the store frees what has expired.
+/// The interval at which the store removes expired values.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 type LoadsOf<V> = Box<dyn FnOnce(LoadingBuilder<Option<V>>) -> LoadingBuilder<Option<V>> + Send>;
@@ -62,7 +64,9 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// ones, which are invalidated when the write arrives.
     ///
     /// The queue is in memory and is lost if the process exits. Beyond `changes` keys or 64 MiB,
-    /// the oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`.
+    /// the oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`. So is
+    /// a queued write that the store rejects with a permanent error. Keys are queued separately, so
+    /// a queued [`put_many`](StoredCache::put_many) is not atomic.
     #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
         self.owed = changes;
@@ -106,6 +110,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     pub fn build(self) -> Result<StoredCache<V>, CacheError> {
         let Self { cache, store, codec, timeout, owed, tags, loads } = self;
         let runtime = Handle::try_current().map_err(|_| CacheError::NoRuntime)?;
+        let store_scope = store.write_scope().map(Scope::Store);
         let rows = Arc::new(Rows::new(Calls::new(store, timeout), codec, tags));
         let owed = Arc::new(Owed::new(owed));
         let loader = FromStore { rows: Arc::clone(&rows), owed: Arc::clone(&owed) };
@@ -115,21 +120,13 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
             None => builder.build()?,
         };
         let differences = Arc::<Differences>::default();
-        let sweep = {
-            let rows = Arc::clone(&rows);
-            async move {
-                let mut ticks = interval(SWEEP_EVERY);
-                ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-                loop {
-                    ticks.tick().await;
-                    // It is tried again in a minute.
-                    let _ = rows.calls().sweep().await;
-                }
-            }
-        };
-        let pay = Arc::clone(&owed).pay(Arc::clone(&rows), cache.clone());
-        runtime.spawn(pay);
-        let sweeps = runtime.spawn(sweep);
+        let scopes = store_scope.into_iter().chain([Scope::Cache(cache.instance_id())]);
+        let (calls, order) = (rows.calls(), Order::shared(scopes.collect()));
+        let doubts = Doubts::default();
+        runtime.spawn(doubts.clone().resolve(Arc::clone(calls), (*cache).clone()));
+        let writer = Writer { calls: Arc::clone(calls), order, owed: Arc::clone(&owed), doubts };
+        runtime.spawn(writer.clone().replay((*cache).clone()));
+        let sweeps = runtime.spawn(sweep(Arc::clone(calls), cache.namespace().to_owned()));
         let shown = (Arc::clone(&rows), Arc::clone(&owed), Arc::clone(&differences));
         cache.show_figures(move || {
             let (rows, owed, differences) = &shown;
@@ -145,7 +142,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
                 (
                     "weft_store_down",
                     rows.calls().is_down().into(),
-                    "1 while the store's circuit breaker is open, otherwise 0.",
+                    "1 while a circuit breaker of the store is open, otherwise 0.",
                 ),
                 (
                     "weft_store_unreadable_total",
@@ -166,8 +163,19 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
             figures.extend(differences.figures());
             figures
         });
-        let shared = Shared { cache, rows, owed, differences, sweeps };
+        let shared = Shared { cache, rows, writer, differences, sweeps };
         Ok(StoredCache { shared: Arc::new(shared) })
+    }
+}
+
+async fn sweep(calls: Arc<Calls>, namespace: String) {
+    let mut ticks = interval(SWEEP_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        if let Err(error) = calls.sweep().await {
+            tracing::warn!(namespace, %error, "failed to remove expired values from the store");
+        }
     }
 }
 

@@ -13,11 +13,13 @@ use tokio::time::{Instant, sleep_until};
 use weft::Figure;
 
 use super::{SaveError, StoredCache};
+use crate::store::PAGE_BYTES_MAX;
 
 /// How long a write may take from the store to all caches.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// Keys that are compared in one call of the store.
+/// Keys that are compared in one store call. Value sizes are unknown until they are read, so pages
+/// start with one key and grow only while the values are small.
 const PAGE: usize = 100;
 
 /// Pages with differences that wait to be looked at again.
@@ -179,9 +181,9 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
         let (mut compared, mut entries) = (Compared::default(), self.cache.scan(&self.prefix));
         // Since when, and what it was.
         let mut suspects: VecDeque<(Instant, Vec<Suspect>)> = VecDeque::new();
-        let mut next = Instant::now();
+        let (mut next, mut page_len) = (Instant::now(), 1);
         loop {
-            let page: Vec<Vec<u8>> = entries.by_ref().take(PAGE).map(|(key, _)| key).collect();
+            let page: Vec<Vec<u8>> = entries.by_ref().take(page_len).map(|(key, _)| key).collect();
             let is_last = page.is_empty();
             while let Some((since, _)) = suspects.front() {
                 let is_due = since.elapsed() >= SETTLE;
@@ -200,7 +202,8 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
             compared.entries += page.len();
             sleep_until(next).await;
             next = self.after(page.len());
-            let differing = differing(self.cache, &self.is_same, page).await?;
+            let (differing, largest) = differing(self.cache, &self.is_same, page).await?;
+            page_len = (PAGE_BYTES_MAX / largest.max(1)).clamp(1, PAGE.min(2 * page_len));
             if !differing.is_empty() {
                 suspects.push_back((Instant::now(), differing));
             }
@@ -217,7 +220,7 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
     async fn judge(&mut self, before: &[Suspect]) -> Result<usize, SaveError> {
         let keys = before.iter().map(|(key, _)| key.clone()).collect();
         let mut differences = 0;
-        for suspect in differing(self.cache, &self.is_same, keys).await? {
+        for suspect in differing(self.cache, &self.is_same, keys).await?.0 {
             if !before.contains(&suspect) {
                 continue;
             }
@@ -235,16 +238,17 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
     }
 }
 
-/// Those of the keys that the store has otherwise than the cache, as far as they are still there.
+/// Returns the cached keys that differ from the store, and the size of the largest stored value.
 async fn differing<V: Clone + Send + Sync + 'static>(
     cache: &StoredCache<V>,
     is_same: &IsSame<'_, V>,
     keys: Vec<Vec<u8>>,
-) -> Result<Vec<Suspect>, SaveError> {
-    let (rows, owed) = (&cache.shared.rows, &cache.shared.owed);
+) -> Result<(Vec<Suspect>, usize), SaveError> {
+    let (rows, owed) = (&cache.shared.rows, &cache.shared.writer.owed);
     let cached = cache.get_many(&keys);
     let asked: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
     let stored = rows.calls().get_many(&asked).await?;
+    let largest = stored.iter().flatten().map(|row| row.bytes.len()).max().unwrap_or(0);
     let mut differing = Vec::new();
     for ((key, cached), stored) in keys.into_iter().zip(cached).zip(stored) {
         let Some(cached) = cached.filter(|_| owed.get(&key).is_none()) else { continue };
@@ -256,7 +260,7 @@ async fn differing<V: Clone + Send + Sync + 'static>(
         };
         differing.push((key, difference));
     }
-    Ok(differing)
+    Ok((differing, largest))
 }
 
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for Comparison<'_, V> {

@@ -4,12 +4,16 @@
 //! | --- | --- |
 //! | `builder` | Configuration |
 //! | `rows` | Encoding, decoding and the loader |
-//! | `owed` | Write-behind queue, and keys whose write had an unknown outcome |
+//! | `order` | Per-key ordering of writes |
+//! | `owed` | The write path and the write-behind queue |
+//! | `doubts` | Invalidation after writes with an unknown outcome |
 //! | `warm_up` | Preloading |
 //! | `compare` | Consistency check |
 
 mod builder;
 mod compare;
+mod doubts;
+mod order;
 mod owed;
 mod rows;
 mod warm_up;
@@ -30,7 +34,7 @@ use weft::{CodecError, EntryOptions, LoadingCache, PublishError, Written};
 pub use self::builder::StoredBuilder;
 use self::compare::Differences;
 pub use self::compare::{Compared, Comparison, Difference};
-use self::owed::Owed;
+use self::owed::Writer;
 use self::rows::Rows;
 pub use self::warm_up::{WarmUp, WarmedUp};
 use crate::store::{Change, StoreError};
@@ -60,11 +64,18 @@ use crate::store::{Change, StoreError};
 /// responds. With [`owed_writes`](StoredBuilder::owed_writes), writes are queued while the store is
 /// down.
 ///
+/// # Write order
+///
+/// One process's writes to a key reach the store one at a time and in order, including writes that
+/// timed out, were queued or were cancelled. A write fails with a transient error, without being
+/// sent, if an earlier write of its key makes no progress for one timeout.
+///
 /// # Retries and circuit breaker
 ///
 /// Each attempt [times out](StoredBuilder::timeout) after two seconds, and a call makes up to three
 /// attempts. After five consecutive failures the circuit breaker opens: calls fail immediately for
 /// one second, and then a single call probes the store. Cached values are served throughout.
+/// Reads, puts and deletes have separate breakers.
 ///
 /// # Unreadable values
 ///
@@ -74,20 +85,20 @@ pub struct StoredCache<V: Clone + Send + Sync + 'static> {
     shared: Arc<Shared<V>>,
 }
 
-/// What the handles of one such cache share.
+/// The state that all clones of a cache share.
 struct Shared<V: Clone + Send + Sync + 'static> {
     cache: LoadingCache<Option<V>>,
     rows: Arc<Rows<V>>,
-    owed: Arc<Owed>,
+    writer: Writer,
     differences: Arc<Differences>,
-    /// Ends with the last handle.
+    /// Aborted when the last handle is dropped.
     sweeps: JoinHandle<()>,
 }
 
 impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
     fn drop(&mut self) {
         self.sweeps.abort();
-        self.owed.close();
+        self.writer.owed.close();
     }
 }
 
@@ -174,7 +185,7 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         values: impl IntoIterator<Item = (K, Option<V>)>,
         ttl: Option<Duration>,
     ) -> Result<Saved, SaveError> {
-        let Shared { cache, rows, owed, .. } = &*self.shared;
+        let Shared { cache, rows, writer, .. } = &*self.shared;
         let mut options = EntryOptions::new();
         if let Some(ttl) = ttl {
             options = options.ttl(ttl);
@@ -190,23 +201,24 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         let options = tags.into_iter().fold(options, EntryOptions::tag);
         options.check()?;
         let keys: Vec<Vec<u8>> = changes.iter().map(|change| change.key.clone()).collect();
-        // Dropped on an error, and that invalidates.
+        // An error drops this, which invalidates the keys.
         let write = cache.begin_write_all(&keys).await?;
-        let saved = owed.save(rows.calls(), changes).await?;
+        let saved = writer.save(changes).await?;
         match write.insert_with_options(written.into_iter().map(Some), &options) {
             Written::Unpublished => Err(PublishError::Closed.into()),
             _ => Ok(saved),
         }
     }
 
-    /// Waits until all [queued writes](StoredBuilder::owed_writes) have reached the store.
+    /// Waits until all [queued writes](StoredBuilder::owed_writes) have reached the store or
+    /// were discarded.
     ///
     /// Also waits until the keys of writes with an unknown outcome have been invalidated. Call this
     /// at shutdown, before leaving the mesh. Wrap it in a timeout, because it waits for as long as
     /// the store is down.
     #[doc(alias("flush", "drain"))]
     pub async fn wait_for_owed(&self) {
-        self.shared.owed.wait_until_paid().await;
+        self.shared.writer.wait_until_idle().await;
     }
 }
 

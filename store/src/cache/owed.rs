@@ -1,406 +1,334 @@
-//! Write-behind during store outages, and recovery from writes with an unknown outcome.
+//! The write path, and the write-behind queue for store outages.
 //!
-//! Queues the newest failed write of each key and replays it when the store recovers. Also
-//! invalidates again the keys that the store may have changed after their writer gave up.
-//!
-//! A write that the store rejects while accepting others is retried for a minute and does not block
-//! the queue.
-//!
-//! Invariant: while a key has a queued write, all later writes to it are queued too, so that they
-//! do not overtake it.
+//! The queue keeps the newest failed write of each key and replays it when the store recovers. A
+//! queued write keeps its [`Claim`], so it neither overtakes an earlier write nor is overtaken by a
+//! later one. A write that keeps failing is isolated by halving the batch, and moves to the back.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use weft::LoadingCache;
+use weft::Cache;
 
 use super::Saved;
-use super::rows::Rows;
+use super::doubts::{Doubts, KeySet};
+use super::order::{Claim, Order, wait_for_turn};
 use crate::calls::{Calls, RETRY_AFTER};
 use crate::store::{Change, StoreError, Stored};
 
-/// Bytes of keys and values that are owed together at most.
+/// Total bytes of queued keys and values.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Keys that are in doubt. With more of them all keys are.
-const DOUBTS_MAX: usize = 65_536;
-
-/// Changes that go to the store in one call, and their bytes.
+/// Changes and bytes that are replayed in one store call.
 const BATCH: usize = 100;
 const BATCH_BYTES: usize = 1 << 20;
 
-/// How long a change that is owed may take. Nobody waits for it, and a second try beside it could end before it.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A queued write that times out on a reachable store gets twice the time, up to this limit.
+const REPLAY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// How long a change is tried that fails while the store makes others.
-const REFUSED_MAX: Duration = Duration::from_secs(60);
+/// The pause after a single write has failed, or when all queued writes wait for earlier ones.
+const REPLAY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The write-behind queue of one cache.
 pub(super) struct Owed {
-    /// How many changes; none where writes fail with the store.
+    /// The maximum number of queued keys. Zero disables write-behind.
     max: usize,
-    state: Mutex<State>,
-    more: Notify,
-    paid: Notify,
+    state: watch::Sender<State>,
+}
+
+/// Sends one cache's writes to the store in order, or queues them.
+#[derive(Clone)]
+pub(super) struct Writer {
+    pub(super) calls: Arc<Calls>,
+    pub(super) order: Arc<Order>,
+    pub(super) owed: Arc<Owed>,
+    pub(super) doubts: Doubts,
 }
 
 #[derive(Default)]
 struct State {
-    changes: HashMap<Vec<u8>, OwedChange>,
-    /// The keys, by the numbers of their changes.
-    order: BTreeMap<u64, Vec<u8>>,
-    next: u64,
+    entries: HashMap<Vec<u8>, Entry>,
+    /// The keys by [`Entry::position`].
+    queue: BTreeMap<u64, Vec<u8>>,
+    next_position: u64,
     bytes: usize,
-    /// What will never reach the store, and is in this process's cache.
-    given_up: Vec<Vec<u8>>,
-    /// What may have reached it.
-    doubts: Doubts,
+    /// Keys that were evicted from the full queue and are still to be invalidated.
+    evicted: KeySet,
     lost: u64,
-    /// Something is being done about them.
+    /// The replay task has taken work and not yet finished it.
     is_busy: bool,
-    /// Changes that go in the next call at most: fewer, while these fail.
-    most: usize,
-    /// No more will come.
+    /// No more writes will be queued.
     is_closed: bool,
-    /// Writes that are not at their end, whether anybody waits for them or not.
-    under_way: usize,
-    /// When the store has last made a change.
-    written: Option<Instant>,
-    /// A change was refused: doubts come before the next.
-    was_refused: bool,
 }
 
-struct OwedChange {
-    number: u64,
+struct Entry {
+    position: u64,
+    claim: Arc<Claim>,
     value: Option<Stored>,
-    /// When the value is over.
-    until: Option<Instant>,
-    /// Since when it has failed alone.
-    refused_since: Option<Instant>,
+    expires_at: Option<Instant>,
+    /// The timeout of the next attempt, if longer than the configured one.
+    timeout: Duration,
 }
 
+/// Queued writes that are replayed in one store call.
 #[derive(Default)]
-enum Doubts {
-    #[default]
-    None,
-    Keys(BTreeSet<Vec<u8>>),
-    All,
+struct Batch {
+    changes: Vec<Change>,
+    claims: Vec<Arc<Claim>>,
+    timeout: Duration,
 }
 
-impl OwedChange {
-    /// By now.
+impl Entry {
+    /// Returns the value with its remaining time to live, or `None` if it has expired.
     fn value(&self) -> Option<Stored> {
-        let left = self.until.map(|until| until.saturating_duration_since(Instant::now()));
+        let left = self.expires_at.map(|at| at.saturating_duration_since(Instant::now()));
         let value = self.value.clone().filter(|_| left.is_none_or(|left| !left.is_zero()));
         value.map(|value| Stored { ttl: left, ..value })
+    }
+
+    /// Returns `true` if neither an earlier write nor an attempt of this one is unfinished.
+    fn is_ready(&self) -> bool {
+        Arc::strong_count(&self.claim) == 1 && self.claim.is_first()
     }
 }
 
 impl State {
-    fn insert(&mut self, Change { key, value }: Change) {
+    fn push(&mut self, key: Vec<u8>, mut entry: Entry) {
         self.remove(&key);
-        let number = self.next;
-        self.next += 1;
-        self.bytes += size(&key, value.as_ref());
-        self.order.insert(number, key.clone());
-        let ttl = value.as_ref().and_then(|value| value.ttl);
-        let until = ttl.and_then(|ttl| Instant::now().checked_add(ttl));
-        self.changes.insert(key, OwedChange { number, value, until, refused_since: None });
+        entry.position = self.next_position;
+        self.next_position += 1;
+        self.bytes += size(&key, entry.value.as_ref());
+        self.queue.insert(entry.position, key.clone());
+        self.entries.insert(key, entry);
     }
 
-    fn remove(&mut self, key: &[u8]) {
-        if let Some(OwedChange { number, value, .. }) = self.changes.remove(key) {
-            self.order.remove(&number);
-            self.bytes -= size(key, value.as_ref());
+    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        let entry = self.entries.remove(key)?;
+        self.queue.remove(&entry.position);
+        self.bytes -= size(key, entry.value.as_ref());
+        Some(entry)
+    }
+
+    /// Removes the entry of `claim`, unless it was evicted or replaced by a newer write.
+    fn remove_claimed(&mut self, key: &[u8], claim: &Claim) -> Option<Entry> {
+        self.entries.get(key).filter(|entry| entry.claim.ticket() == claim.ticket())?;
+        self.remove(key)
+    }
+
+    fn next_batch(&self, max: usize) -> Batch {
+        let (mut batch, mut bytes) = (Batch::default(), 0);
+        let entries = self.queue.values().map(|key| (key, &self.entries[key]));
+        for (key, entry) in entries.filter(|(_, entry)| entry.is_ready()).take(max) {
+            bytes += size(key, entry.value.as_ref());
+            if bytes > BATCH_BYTES && !batch.changes.is_empty() {
+                break;
+            }
+            batch.changes.push(Change { key: key.clone(), value: entry.value() });
+            batch.claims.push(Arc::clone(&entry.claim));
+            batch.timeout = entry.timeout;
         }
+        if batch.changes.len() > 1 {
+            batch.timeout = Duration::ZERO;
+        }
+        batch
     }
 
-    fn give_up(&mut self, key: Vec<u8>) {
-        self.remove(&key);
-        self.given_up.push(key);
-        self.lost += 1;
+    fn has_work(&self) -> bool {
+        !self.entries.is_empty() || !self.evicted.is_empty()
     }
 }
 
+/// The queue stores each key twice.
 fn size(key: &[u8], value: Option<&Stored>) -> usize {
     2 * key.len() + value.map_or(0, |value| value.bytes.len())
 }
 
-/// What a task has to do next.
-enum Task {
-    Invalidate(Vec<Vec<u8>>),
-    /// With the numbers of the changes.
-    Write(Vec<(u64, Change)>),
-    /// After the store has answered.
-    Resolve,
-    Wait,
-    End,
-}
-
 impl Owed {
     pub(super) fn new(max: usize) -> Self {
-        let state = State { most: BATCH, ..State::default() };
-        Self { max, state: Mutex::new(state), more: Notify::new(), paid: Notify::new() }
+        Self { max, state: watch::Sender::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Changes that are owed, and those that were given up.
+    /// Returns the number of queued writes and of discarded ones.
     pub(super) fn counts(&self) -> (usize, u64) {
-        let state = self.lock();
-        (state.changes.len(), state.lost)
+        let state = self.state.borrow();
+        (state.entries.len(), state.lost)
     }
 
-    /// What a key will have, if a change of it is owed.
+    /// Returns the queued write of `key`, if there is one. `Some(None)` is a deletion.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Stored>> {
         if self.max == 0 {
             return None;
         }
-        self.lock().changes.get(key).map(OwedChange::value)
+        self.state.borrow().entries.get(key).map(Entry::value)
     }
 
-    /// Has the store make the changes, now or later.
-    pub(super) async fn save(
-        self: &Arc<Self>,
-        calls: &Arc<Calls>,
-        changes: Vec<Change>,
-    ) -> Result<Saved, StoreError> {
-        let bytes: usize =
-            changes.iter().map(|change| size(&change.key, change.value.as_ref())).sum();
-        let fits = changes.len() <= self.max && bytes <= BYTES_MAX;
-        let mut changes = changes;
-        if fits {
-            match self.owe_if_any_is(changes) {
-                None => return Ok(Saved::Owed),
-                Some(returned) => changes = returned,
-            }
-        }
-        if !fits && self.max > 0 && changes.iter().any(|change| self.get(&change.key).is_some()) {
-            let late = "earlier writes to these keys are queued, and this write is too large for the write-behind queue";
-            return Err(StoreError::Transient(late.into()));
-        }
-        let changes: Arc<[Change]> = changes.into();
-        match calls.write(Arc::clone(&changes), calls.timeout, self.begin(&changes)).await {
-            Err(StoreError::Transient(_)) if fits => {
-                self.owe(&mut self.lock(), changes.to_vec());
-                Ok(Saved::Owed)
-            }
-            Ok(()) => {
-                self.lock().written = Some(Instant::now());
-                Ok(Saved::Stored)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// A write begins. What is returned is to be called when it has ended for good, with whether the store may have made changes of
-    /// which their writer does not know.
-    fn begin(self: &Arc<Self>, changes: &Arc<[Change]>) -> impl Fn(bool) + Send + Sync + 'static {
-        let (owed, changes) = (Arc::clone(self), Arc::clone(changes));
-        self.lock().under_way += 1;
-        move |is_doubtful| {
-            let mut state = owed.lock();
-            state.under_way -= 1;
-            if is_doubtful {
-                let keys = changes.iter().map(|change| change.key.clone());
-                match &mut state.doubts {
-                    Doubts::All => {}
-                    Doubts::None => state.doubts = Doubts::Keys(keys.collect()),
-                    Doubts::Keys(doubts) => {
-                        doubts.extend(keys);
-                        if doubts.len() > DOUBTS_MAX {
-                            state.doubts = Doubts::All;
-                        }
-                    }
-                }
-            }
-            if is_doubtful || state.is_closed {
-                owed.more.notify_one();
-            }
-            owed.paid.notify_waiters();
-        }
-    }
-
-    /// Gives the changes back if none of their keys is owed.
-    fn owe_if_any_is(&self, changes: Vec<Change>) -> Option<Vec<Change>> {
-        let mut state = self.lock();
-        if !changes.iter().any(|change| state.changes.contains_key(&change.key)) {
-            return Some(changes);
-        }
-        self.owe(&mut state, changes);
-        None
-    }
-
-    fn owe(&self, state: &mut State, changes: Vec<Change>) {
-        changes.into_iter().for_each(|change| state.insert(change));
-        while state.changes.len() > self.max || state.bytes > BYTES_MAX {
-            let Some((_, oldest)) = state.order.pop_first() else { break };
-            state.give_up(oldest);
-        }
-        self.more.notify_one();
-    }
-
-    /// No more will come: what is owed is still paid.
+    /// Lets the replay task end once the queue is empty.
     pub(super) fn close(&self) {
-        self.lock().is_closed = true;
-        self.more.notify_one();
+        self.state.send_modify(|state| state.is_closed = true);
     }
 
-    /// Returns when nothing is owed or in doubt, and the caches were told.
-    pub(super) async fn wait_until_paid(&self) {
-        loop {
-            let mut paid = std::pin::pin!(self.paid.notified());
-            paid.as_mut().enable();
-            let is_paid = |state: MutexGuard<'_, State>| {
-                let is_sure = matches!(state.doubts, Doubts::None);
-                state.changes.is_empty() && is_sure && !state.is_busy && state.under_way == 0
-            };
-            if is_paid(self.lock()) {
-                return;
-            }
-            paid.await;
-        }
+    fn can_hold(&self, changes: &[Change]) -> bool {
+        let sizes = changes.iter().map(|change| size(&change.key, change.value.as_ref()));
+        changes.len() <= self.max && sizes.sum::<usize>() <= BYTES_MAX
     }
 
-    fn next_task(&self) -> Task {
-        let mut state = self.lock();
-        state.is_busy = true;
-        if !state.given_up.is_empty() {
-            return Task::Invalidate(mem::take(&mut state.given_up));
-        }
-        let is_doubtful = !matches!(state.doubts, Doubts::None);
-        if mem::take(&mut state.was_refused) && is_doubtful {
-            return Task::Resolve;
-        }
-        if !state.changes.is_empty() {
-            let (mut changes, mut bytes) = (Vec::new(), 0);
-            for (&number, key) in &state.order {
-                let value = state.changes.get(key).and_then(OwedChange::value);
-                bytes += size(key, value.as_ref());
-                if !changes.is_empty() && (changes.len() >= state.most || bytes > BATCH_BYTES) {
-                    break;
-                }
-                changes.push((number, Change { key: key.clone(), value }));
-            }
-            return Task::Write(changes);
-        }
-        if is_doubtful {
-            return Task::Resolve;
-        }
-        state.is_busy = false;
-        self.paid.notify_waiters();
-        if state.is_closed && state.under_way == 0 { Task::End } else { Task::Wait }
+    fn has_any(&self, changes: &[Change]) -> bool {
+        let state = self.state.borrow();
+        changes.iter().any(|change| state.entries.contains_key(&change.key))
     }
 
-    /// The store has these. What was changed since is owed yet.
-    fn note_paid(&self, changes: &[(u64, Change)]) {
-        let mut state = self.lock();
-        state.written = Some(Instant::now());
-        for (number, Change { key, .. }) in changes {
-            if state.changes.get(key).is_some_and(|owed| owed.number == *number) {
-                state.remove(key);
-            }
-        }
-    }
-
-    /// Does what is to be done, until this is closed and nothing is left.
-    pub(super) async fn pay<V: Clone + Send + Sync + 'static>(
-        self: Arc<Self>,
-        rows: Arc<Rows<V>>,
-        cache: LoadingCache<Option<V>>,
-    ) {
-        let calls = rows.calls();
-        loop {
-            let gone = match self.next_task() {
-                Task::End => return,
-                Task::Wait => {
-                    self.more.notified().await;
+    /// Queues a write that began at `began`, and evicts the oldest writes beyond the limits.
+    fn push(&self, changes: &[Change], claims: Vec<Arc<Claim>>, began: Instant) {
+        self.state.send_modify(|state| {
+            for (Change { key, value }, claim) in changes.iter().cloned().zip(claims) {
+                // A later write may have failed sooner than this one.
+                if state.entries.get(&key).is_some_and(|it| it.claim.ticket() > claim.ticket()) {
                     continue;
                 }
-                Task::Invalidate(keys) => Doubts::Keys(keys.into_iter().collect()),
-                Task::Write(changes) => self.write(calls, changes).await,
-                Task::Resolve => self.resolve(calls).await,
-            };
-            // When the mesh was left nobody can be told any more. The store is to have what is owed to it all the same.
-            let _ = match gone {
-                Doubts::None => Ok(()),
-                Doubts::Keys(keys) => cache.invalidate_keys(keys).await,
-                Doubts::All => cache.invalidate_all().await,
-            };
-        }
-    }
-
-    /// Has the store make some changes. Returns the keys whose change it has now, or will never have.
-    async fn write(self: &Arc<Self>, calls: &Arc<Calls>, changes: Vec<(u64, Change)>) -> Doubts {
-        let all: Arc<[Change]> = changes.iter().map(|(_, change)| change.clone()).collect();
-        let written = calls.write(Arc::clone(&all), PATIENCE, self.begin(&all)).await;
-        let keys = || Doubts::Keys(all.iter().map(|change| change.key.clone()).collect());
-        let Err(error) = written else {
-            self.note_paid(&changes);
-            let mut state = self.lock();
-            state.most = (2 * state.most).min(BATCH);
-            return keys();
-        };
-        if changes.len() > 1 {
-            // It may be one of them, or all together.
-            self.lock().most = changes.len() / 2;
-        }
-        let answers = calls.get_many(&[b"?"]).await.is_ok();
-        if changes.len() == 1 && self.is_refused_for_good(&changes, answers) {
-            tracing::warn!(%error, "discarded a queued write that the store keeps rejecting");
-            return keys();
-        }
-        if !answers {
-            sleep(RETRY_AFTER).await;
-        } else if changes.len() == 1 {
-            sleep(RETRY_AFTER / 10).await;
-        }
-        Doubts::None
-    }
-
-    /// A change has failed alone. If the store `answers`, the others come first now, and it is given up when the store has made some
-    /// of them, and not this one, for so long.
-    fn is_refused_for_good(&self, changes: &[(u64, Change)], answers: bool) -> bool {
-        let mut state = self.lock();
-        let state = &mut *state;
-        state.was_refused = answers;
-        for (number, Change { key, .. }) in changes {
-            let Some(owed) = state.changes.get_mut(key).filter(|owed| owed.number == *number)
-            else {
-                continue;
-            };
-            if !answers {
-                owed.refused_since = None;
-                continue;
+                let ttl = value.as_ref().and_then(|value| value.ttl);
+                let expires_at = ttl.and_then(|ttl| began.checked_add(ttl));
+                let timeout = Duration::ZERO;
+                state.push(key, Entry { position: 0, claim, value, expires_at, timeout });
             }
-            let since = *owed.refused_since.get_or_insert_with(Instant::now);
-            if since.elapsed() > REFUSED_MAX && state.written.is_some_and(|written| written > since)
-            {
-                state.remove(key);
+            while state.entries.len() > self.max || state.bytes > BYTES_MAX {
+                let Some((_, oldest)) = state.queue.pop_first() else { break };
+                state.remove(&oldest);
+                state.evicted.insert(oldest);
                 state.lost += 1;
-                return true;
             }
-            state.order.remove(number);
-            owed.number = state.next;
-            state.order.insert(state.next, key.clone());
-            state.next += 1;
-        }
-        false
+        });
     }
 
-    /// What was in doubt, once the store has answered, and has had time to end what it had begun before that.
-    async fn resolve(&self, calls: &Calls) -> Doubts {
-        if calls.get_many(&[b"?"]).await.is_err_and(|error| error.is_transient()) {
-            sleep(RETRY_AFTER).await;
-            return Doubts::None;
+    async fn wait_until(&self, condition: impl FnMut(&State) -> bool) {
+        // The channel cannot close, because `self` owns the sender.
+        let _ = self.state.subscribe().wait_for(condition).await;
+    }
+}
+
+impl Writer {
+    /// Sends `changes` after all earlier writes of their keys, or queues them.
+    pub(super) async fn save(&self, changes: Vec<Change>) -> Result<Saved, StoreError> {
+        let (changes, began): (Arc<[Change]>, _) = (changes.into(), Instant::now());
+        let claims = self.order.claim(&changes);
+        let can_queue = self.owed.can_hold(&changes);
+        // Counts as in flight until it is queued, so that `wait_until_idle` cannot miss it.
+        let write = self.doubts.track(&changes, claims.clone());
+        if !(can_queue && self.owed.has_any(&changes)) {
+            let send = async {
+                self.calls.check_breaker(&changes)?;
+                wait_for_turn(&claims, self.calls.timeout).await?;
+                self.calls.write(Arc::clone(&write)).await
+            };
+            match send.await {
+                Ok(()) => {
+                    claims.iter().for_each(|claim| claim.record_stored());
+                    return Ok(Saved::Stored);
+                }
+                Err(StoreError::Transient(_)) if can_queue => {}
+                Err(error) => return Err(error),
+            }
         }
-        let doubts = mem::take(&mut self.lock().doubts);
-        sleep(calls.timeout).await;
-        doubts
+        self.owed.push(&changes, claims, began);
+        Ok(Saved::Owed)
+    }
+
+    /// Waits until no write is queued, in flight or in doubt, and all invalidations were issued.
+    pub(super) async fn wait_until_idle(&self) {
+        let is_idle = |state: &State| !state.has_work() && !state.is_busy;
+        loop {
+            self.owed.wait_until(is_idle).await;
+            self.doubts.wait_until_idle().await;
+            if is_idle(&self.owed.state.borrow()) {
+                return;
+            }
+        }
+    }
+
+    /// Replays queued writes until the queue is closed and empty.
+    pub(super) async fn replay<V: Clone + Send + Sync + 'static>(self, cache: Cache<V>) {
+        let mut batch_max = BATCH;
+        loop {
+            self.owed.wait_until(|state| state.has_work() || state.is_closed).await;
+            let mut work = None;
+            self.owed.state.send_modify(|state| {
+                state.is_busy = state.has_work();
+                work = state.is_busy.then(|| (mem::take(&mut state.evicted), state.lost));
+            });
+            let Some((evicted, lost)) = work else { return self.doubts.close() };
+            if !evicted.is_empty() {
+                let namespace = cache.namespace();
+                tracing::warn!(namespace, lost, "write-behind queue is full; discarded its oldest");
+                evicted.invalidate(&cache).await;
+            }
+            let batch = self.owed.state.borrow().next_batch(batch_max);
+            if batch.changes.is_empty() {
+                sleep(REPLAY_PAUSE).await;
+            } else {
+                batch_max = self.replay_batch(batch, batch_max, &cache).await;
+            }
+            self.owed.state.send_modify(|state| state.is_busy = false);
+        }
+    }
+
+    /// Sends one batch, and returns the size limit of the next.
+    async fn replay_batch<V: Clone + Send + Sync + 'static>(
+        &self,
+        Batch { changes, claims, timeout }: Batch,
+        batch_max: usize,
+        cache: &Cache<V>,
+    ) -> usize {
+        let (changes, timeout): (Arc<[Change]>, _) =
+            (changes.into(), timeout.max(self.calls.timeout));
+        let response =
+            self.calls.replay(self.doubts.track(&changes, claims.clone()), timeout).await;
+        let is_single = changes.len() == 1;
+        match &response {
+            Some(Ok(())) => claims.iter().for_each(|claim| claim.record_stored()),
+            Some(Err(error @ StoreError::Permanent(_))) if is_single => {
+                let namespace = cache.namespace();
+                tracing::error!(namespace, %error, "discarded a queued write");
+            }
+            Some(Err(StoreError::Permanent(_))) => return changes.len() / 2,
+            None | Some(Err(StoreError::Transient(_))) => {
+                let is_reachable = self.calls.is_reachable().await;
+                if is_single {
+                    let doubled = timeout.saturating_mul(2).min(REPLAY_TIMEOUT_MAX);
+                    let is_slow = is_reachable && response.is_none();
+                    self.requeue(&changes[0].key, &claims[0], is_slow.then_some(doubled));
+                }
+                drop(claims);
+                if !is_reachable {
+                    sleep(RETRY_AFTER).await;
+                    return batch_max;
+                }
+                if is_single {
+                    sleep(REPLAY_PAUSE).await;
+                }
+                return (changes.len() / 2).max(1);
+            }
+        }
+        let is_lost = matches!(response, Some(Err(_)));
+        let mut keys = KeySet::default();
+        self.owed.state.send_modify(|state| {
+            for (change, claim) in changes.iter().zip(claims) {
+                let was_queued = state.remove_claimed(&change.key, &claim).is_some();
+                state.lost += u64::from(was_queued && is_lost);
+                keys.insert(change.key.clone());
+            }
+        });
+        keys.invalidate(cache).await;
+        (2 * batch_max).min(BATCH)
+    }
+
+    /// Moves a failed write to the back of the queue, so that it does not block the others.
+    fn requeue(&self, key: &[u8], claim: &Claim, timeout: Option<Duration>) {
+        self.owed.state.send_modify(|state| {
+            if let Some(entry) = state.remove_claimed(key, claim) {
+                state.push(key.to_vec(), Entry { timeout: timeout.unwrap_or_default(), ..entry });
+            }
+        });
     }
 }

@@ -100,7 +100,7 @@ impl<V: Send + Sync + 'static> Loader<Option<V>> for FromStore<V> {
         &self,
         loads: Vec<Load<Option<V>>>,
     ) -> Vec<Result<Answer<Option<V>>, StoreError>> {
-        // First: once it is paid, the store has it.
+        // Check the queue first: a write leaves it only after the store has applied it.
         let owed: Vec<_> = loads.iter().map(|load| self.owed.get(load.key())).collect();
         let asked = loads.iter().zip(&owed).filter(|(_, owed)| owed.is_none());
         let keys: Vec<&[u8]> = asked.map(|(load, _)| load.key()).collect();
@@ -109,12 +109,18 @@ impl<V: Send + Sync + 'static> Loader<Option<V>> for FromStore<V> {
             false => self.rows.calls.get_many(&keys).await,
         };
         let mut rows = rows.map(Vec::into_iter);
-        let stored = owed.into_iter().map(|owed| match (owed, &mut rows) {
-            (Some(owed), _) => Ok(owed),
-            (None, Ok(rows)) => Ok(rows.next().flatten()),
-            // Each has an error of its own.
-            (None, Err(error)) => Err(StoreError::Transient(error.to_string().into())),
-        });
-        stored.map(|stored| stored.map(|stored| self.answer(stored))).collect()
+        let mut answers = Vec::with_capacity(loads.len());
+        for (load, owed) in loads.into_iter().zip(owed) {
+            answers.push(match (owed, &mut rows) {
+                (Some(owed), _) => Ok(self.answer(owed)),
+                (None, Ok(rows)) => Ok(self.answer(rows.next().flatten())),
+                (None, Err(StoreError::Transient(cause))) => {
+                    Err(StoreError::Transient(cause.to_string().into()))
+                }
+                // One key may have caused the error, so each is read on its own.
+                (None, Err(StoreError::Permanent(_))) => self.load(load).await,
+            });
+        }
+        answers
     }
 }

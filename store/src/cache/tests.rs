@@ -1,5 +1,9 @@
 //! Tests of `StoredCache` with a store that fails, is slow or is changed externally.
 
+mod errors;
+mod faulty;
+mod order;
+
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -64,6 +68,9 @@ impl Store for Handle {
             |change: &Change| change.value.as_ref().is_some_and(|value| value.bytes == b"bad");
         if changes.iter().any(is_bad) {
             return Err(StoreError::Permanent("never".into()));
+        }
+        if changes.iter().flat_map(|change| &change.value).any(|value| value.bytes == b"busy") {
+            return Err(StoreError::Transient("busy".into()));
         }
         if self.0.is_late.load(SeqCst) {
             self.0.late.notified().await;
@@ -254,15 +261,15 @@ async fn what_can_t_be_owed_is_given_up_and_counted() {
 async fn one_owed_write_that_is_refused_holds_up_no_other() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(1_000)).await;
     store.is_down.store(true, SeqCst);
-    users.put("a", "bad".into()).await.expect("it is owed");
+    users.put("a", "busy".into()).await.expect("it is owed");
     for i in 0..300 {
         users.put(format!("{i}"), "good".into()).await.expect("it is owed");
     }
     store.is_down.store(false, SeqCst);
     until("the others are there", async || figure(&mesh, "weft_store_owed") < 1.1).await;
     assert_eq!(store.has("299").await.as_deref(), Some("good"));
-    // It is tried for a minute, and read as it is to be.
-    assert_eq!(users.fetch("a").await.expect("it is owed").as_deref(), Some("bad"));
+    // It stays queued, and reads see it.
+    assert_eq!(users.fetch("a").await.expect("it is owed").as_deref(), Some("busy"));
     let found = users.fetch_many(["a", "299"]).await;
     assert!(found.iter().all(Result::is_ok), "{found:?}");
 }
@@ -272,7 +279,7 @@ async fn a_store_that_makes_no_change_at_all_is_waited_for() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(10)).await;
     store.is_down.store(true, SeqCst);
     for key in ["a", "b"] {
-        users.put(key, "bad".into()).await.expect("it is owed");
+        users.put(key, "busy".into()).await.expect("it is owed");
     }
     store.is_down.store(false, SeqCst);
     // No time passes: the clock jumps.

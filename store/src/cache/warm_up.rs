@@ -67,7 +67,7 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
         self
     }
 
-    /// Sets a callback that receives the progress after each page of about 1,000 values.
+    /// Sets a callback that receives the progress after each page of up to about 1,000 values.
     pub fn progress(mut self, progress: impl FnMut(WarmedUp) + Send + 'a) -> Self {
         self.progress = Some(Box::new(progress));
         self
@@ -80,14 +80,15 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
     /// Returns a [`StoreError`] if the store cannot be read. Values cached so far remain.
     pub async fn run(self) -> Result<WarmedUp, StoreError> {
         let Self { cache, prefix, limit, mut progress } = self;
-        let (rows, owed) = (&cache.shared.rows, &cache.shared.owed);
+        let (rows, owed) = (&cache.shared.rows, &cache.shared.writer.owed);
         let (began, mut done, mut from) = (Instant::now(), WarmedUp::default(), None::<Vec<u8>>);
         while done.read < limit {
-            // Before the store is read: what changes from now on is not cached.
+            // Reserve before reading, so that keys invalidated from now on are not cached.
             let reserved = cache.reserve_any();
             let most = PAGE.min(limit - done.read);
             let page = rows.calls().scan(&prefix, from.as_deref(), most).await?;
-            for (key, stored) in page.entries {
+            // A store may return more than it was asked for.
+            for (key, stored) in page.entries.into_iter().take(limit - done.read) {
                 done.read += 1;
                 let is_owed = owed.get(&key).is_some();
                 let Some(value) = rows.read(&stored).filter(|_| !is_owed) else { continue };

@@ -1,0 +1,142 @@
+//! Invalidation of keys whose cached value may differ from the store after a failed write.
+//!
+//! A write that timed out or lost its connection is *in doubt*: the store may apply it after peers
+//! have cached the old value again. Its keys are invalidated once the store responds and has
+//! settled its pending writes. The keys of discarded queued writes are invalidated immediately.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+use weft::Cache;
+
+use super::order::Claim;
+use crate::calls::{Calls, RETRY_AFTER, Write};
+use crate::store::Change;
+
+/// Keys that await invalidation. Beyond this, the whole namespace is invalidated instead.
+const KEYS_MAX: usize = 65_536;
+
+/// Tracks the writes in flight and the keys that they have left in doubt.
+#[derive(Clone, Default)]
+pub(super) struct Doubts(watch::Sender<State>);
+
+#[derive(Default)]
+struct State {
+    keys: KeySet,
+    /// Writes that are waiting or running, with or without a caller.
+    in_flight: usize,
+    is_resolving: bool,
+    /// No more writes will begin.
+    is_closed: bool,
+}
+
+/// A bounded set of keys to invalidate.
+#[derive(Clone, Default)]
+pub(super) struct KeySet {
+    keys: BTreeSet<Vec<u8>>,
+    has_overflowed: bool,
+}
+
+impl KeySet {
+    pub(super) fn insert(&mut self, key: Vec<u8>) {
+        self.has_overflowed |= self.keys.len() >= KEYS_MAX;
+        if self.has_overflowed {
+            self.keys.clear();
+        } else {
+            self.keys.insert(key);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && !self.has_overflowed
+    }
+
+    pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(&self, cache: &Cache<V>) {
+        // This fails only after the mesh was left, when no peer can be told anyway.
+        if self.has_overflowed {
+            let _ = cache.invalidate_all().await;
+        } else if !self.keys.is_empty() {
+            let _ = cache.invalidate_keys(&self.keys).await;
+        }
+    }
+}
+
+impl State {
+    fn is_idle(&self) -> bool {
+        self.keys.is_empty() && self.in_flight == 0 && !self.is_resolving
+    }
+}
+
+impl Doubts {
+    /// Begins a write that holds `claims` until it can no longer reach the store.
+    pub(super) fn track(&self, changes: &Arc<[Change]>, claims: Vec<Arc<Claim>>) -> Arc<Write> {
+        let (state, written) = (self.0.clone(), Arc::clone(changes));
+        state.send_if_modified(|state| {
+            state.in_flight += 1;
+            false
+        });
+        Write::new(Arc::clone(changes), move |is_in_doubt| {
+            drop(claims);
+            state.send_if_modified(|state| {
+                state.in_flight -= 1;
+                if is_in_doubt {
+                    written.iter().for_each(|change| state.keys.insert(change.key.clone()));
+                }
+                is_in_doubt || state.in_flight == 0
+            });
+        })
+    }
+
+    /// Lets [`resolve`](Self::resolve) return once nothing is in flight or in doubt.
+    pub(super) fn close(&self) {
+        self.0.send_modify(|state| state.is_closed = true);
+    }
+
+    pub(super) async fn wait_until_idle(&self) {
+        self.wait_until(State::is_idle).await;
+    }
+
+    /// Invalidates the keys in doubt, until closed.
+    pub(super) async fn resolve<V: Clone + Send + Sync + 'static>(
+        self,
+        calls: Arc<Calls>,
+        cache: Cache<V>,
+    ) {
+        loop {
+            self.wait_until(|state| !state.keys.is_empty() || (state.is_closed && state.is_idle()))
+                .await;
+            let mut keys = KeySet::default();
+            self.0.send_modify(|state| {
+                keys = mem::take(&mut state.keys);
+                state.is_resolving = !keys.is_empty();
+            });
+            if keys.is_empty() {
+                return;
+            }
+            while !calls.is_reachable().await {
+                sleep(RETRY_AFTER).await;
+            }
+            // A store that cannot settle its writes gets one timeout to finish them.
+            let (settled, ()) = tokio::join!(calls.settle_writes(), sleep(calls.timeout));
+            keys.invalidate(&cache).await;
+            if let Err(error) = &settled {
+                tracing::warn!(%error, "failed to settle writes with an unknown outcome");
+            }
+            self.0.send_modify(|state| {
+                state.is_resolving = false;
+                if settled.is_err_and(|error| error.is_transient()) {
+                    state.keys.has_overflowed |= keys.has_overflowed;
+                    keys.keys.into_iter().for_each(|key| state.keys.insert(key));
+                }
+            });
+        }
+    }
+
+    async fn wait_until(&self, condition: impl FnMut(&State) -> bool) {
+        // The channel cannot close, because `self` is a sender.
+        let _ = self.0.subscribe().wait_for(condition).await;
+    }
+}

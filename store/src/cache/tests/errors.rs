@@ -1,0 +1,126 @@
+//! Circuit breakers, permanent errors and size limits.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::faulty::{Faulty, drain, mesh};
+use super::figure;
+use crate::{SaveError, Saved, StoreError};
+
+#[tokio::test(start_paused = true)]
+async fn breaker_failing_puts_block_neither_reads_nor_deletes() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = store.cache(&mesh, "users", 0);
+    users.put("k", "old".into()).await.expect("it is up");
+    for _ in 0..5 {
+        users.put("k", "busy".into()).await.expect_err("it is full");
+    }
+    assert!(figure(&mesh, "weft_store_down") > 0.5);
+    assert_eq!(users.fetch("k").await.expect("reads work").as_deref(), Some("old"));
+    users.delete("k").await.expect("deletes work");
+    sleep(Duration::from_secs(2)).await;
+    users.fetch("other").await.expect("reads work");
+    assert!(figure(&mesh, "weft_store_down") < 0.5, "no put has failed lately");
+}
+
+#[tokio::test(start_paused = true)]
+async fn breaker_stays_closed_while_one_queued_write_keeps_failing() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = store.cache(&mesh, "users", 10);
+    assert_eq!(users.put("k", "busy".into()).await.expect("it is queued"), Saved::Owed);
+    for _ in 0..100 {
+        sleep(Duration::from_millis(1_010)).await;
+        assert_eq!(users.put("other", "1".into()).await.expect("it is up"), Saved::Stored);
+    }
+    assert!(figure(&mesh, "weft_store_owed_lost_total") < 0.5, "a transient error loses nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn permanent_error_is_neither_retried_nor_queued() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = store.cache(&mesh, "users", 10);
+    let result = users.put("k", "bad".into()).await;
+    assert!(matches!(result, Err(SaveError::Store(StoreError::Permanent(_)))), "{result:?}");
+    drain(&users).await;
+    assert_eq!(store.state().write_attempts, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn permanent_error_discards_only_its_queued_write() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = store.cache(&mesh, "users", 1_000);
+    store.state().is_down = true;
+    for number in 0..300 {
+        let value = if number == 7 { "bad" } else { "good" };
+        users.put(format!("{number}"), value.into()).await.expect("it is queued");
+    }
+    store.state().is_down = false;
+    drain(&users).await;
+    for number in 0..300 {
+        let value = users.fetch(format!("{number}")).await.expect("it is up");
+        assert_eq!(value.as_deref(), (number != 7).then_some("good"));
+    }
+    assert!((figure(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn permanent_error_in_a_batch_load_fails_only_its_key() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = store.cache(&mesh, "users", 0);
+    let results = users.fetch_many(["good", "bad"]).await;
+    assert!(matches!(results[0], Ok(None)), "{results:?}");
+    let error = format!("{:?}", results[1]);
+    assert!(error.contains("Permanent") && !error.contains("Transient"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn replay_gives_a_slow_write_more_time() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    store.state().fences_writes = true;
+    store.state().write_latency = Duration::from_secs(20);
+    let users = store.cache(&mesh, "users", 10);
+    assert_eq!(users.put("k", "1".into()).await.expect("it is queued"), Saved::Owed);
+    drain(&users).await;
+    assert_eq!(store.value("k").await.as_deref(), Some("1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn warm_up_limit_holds_when_a_page_is_longer() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let values = (0..100).map(|number| (format!("{number}"), Some("x".to_owned())));
+    store.cache(&mesh, "writer", 0).put_many(values).await.expect("it is up");
+    let users = store.cache(&mesh, "users", 0);
+    let warmed_up = users.warm_up().limit(10).run().await.expect("it is up");
+    assert_eq!((warmed_up.read, users.len()), (10, 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_values_are_read_in_small_pages() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = store.cache(&mesh, "users", 0);
+    for number in 0..20 {
+        users.put(format!("{number}"), "x".repeat(1_000_000)).await.expect("it is up");
+    }
+    let mut pages = Vec::new();
+    users.warm_up().progress(|so_far| pages.push(so_far.read)).run().await.expect("it is up");
+    assert_eq!(pages, [4, 8, 12, 16, 20]);
+    assert_eq!(users.compare().run().await.expect("it is up").entries, 20);
+    assert!(store.state().largest_read <= 4 << 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn memory_store_limit_counts_only_live_values() {
+    let mesh = mesh().await;
+    let store = crate::MemoryStore::new(100);
+    let users = super::Cache::builder(mesh.cache_builder("users"), store, weft::Raw);
+    let users = users.build().expect("a valid cache");
+    let is_transient = async |len| match users.put("b", "x".repeat(len)).await {
+        Err(SaveError::Store(error)) => error.is_transient(),
+        other => panic!("it must not fit: {other:?}"),
+    };
+    users.put_for("a", "x".repeat(90), Duration::from_secs(5)).await.expect("it fits");
+    assert!(is_transient(90).await && !is_transient(100).await);
+    sleep(Duration::from_secs(6)).await;
+    users.put("b", "x".repeat(90)).await.expect("the first value has expired");
+}
