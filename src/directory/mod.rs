@@ -34,6 +34,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use self::chunk::SECTION_BYTES_MAX;
+pub(crate) use self::facts::FACT_VALUE_BYTES_MAX;
 pub use self::facts::InvalidFact;
 pub(crate) use self::stats::DirectoryStats;
 use self::supervisor::{Shared, Supervisor, Wishes};
@@ -203,7 +204,6 @@ impl Directory {
     ///
     /// # Errors
     /// [`InvalidFact`]; nothing has changed then.
-    #[cfg(test)]
     pub(crate) fn set(&self, key: &str, value: &str) -> Result<(), InvalidFact> {
         self.shared.wish(|wishes| facts::put(&mut wishes.own, key, value))
     }

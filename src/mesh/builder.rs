@@ -368,7 +368,8 @@ impl MeshBuilder {
     ///
     /// Use it for information such as a service address. Metadata spreads by gossip and can take
     /// tens of seconds to arrive. A key is 1 to 64 printable ASCII characters without spaces, and a
-    /// value is at most 1,024 bytes. A peer can have 256 entries, including the built-in `version`.
+    /// value is at most 1,024 bytes. A peer can have 256 entries, including the built-in `version`
+    /// and `weft.replicated`, which lists the namespaces that it replicates.
     #[doc(alias = "metadata")]
     #[must_use]
     pub fn fact(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {

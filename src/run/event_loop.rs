@@ -324,6 +324,7 @@ impl EventLoop {
         let bound = self.io.sockets.port.local_addr();
         let multicast = self.io.sockets.multicast.as_ref();
         self.diagnostics.look(&self.peer.node, moment, self.started_at, bound, multicast);
+        self.announce_replicated();
         let view = self.build_view(moment);
         self.shared.view_read.store(false, Ordering::Relaxed);
         self.shared.view.store(Arc::new(view));

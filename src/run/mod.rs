@@ -14,6 +14,7 @@ mod horizon;
 mod interfaces;
 mod io;
 mod keys;
+mod replicated_fact;
 pub(crate) mod seeds;
 mod sockets;
 mod start;
