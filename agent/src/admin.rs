@@ -14,7 +14,7 @@ use crate::http::{Admin, BearerToken, Listeners, Namespaces, router, serve};
 /// An admin HTTP server for one mesh, bound to an address and ready to [serve](Self::serve).
 ///
 /// The routes are listed in `docs/reference/http-api.md`. The `/v1/values` routes are an exception:
-/// they return 404, because they do not expose the service's replicated namespaces.
+/// they return 404, because the service's own codecs read and write its replicated values.
 ///
 /// # Examples
 ///
@@ -91,7 +91,7 @@ impl AdminInterface {
         let listeners = Listeners::open(addr).await.map_err(AdminError::Listen)?;
         let addr = listeners.addr().map_err(|error| AdminError::Listen(error.to_string()))?;
         let admin = Admin::new(mesh.clone(), Namespaces::open(mesh, &[], 0, None), token);
-        Ok(Self { listeners, addr, admin })
+        Ok(Self { listeners, addr, admin: admin.embedded() })
     }
 
     /// Returns the TCP address that the server is bound to.

@@ -260,7 +260,7 @@ fn builder(config: &AgentConfig, keys: Vec<Key>) -> MeshBuilder {
         let interfaces = config.multicast_interfaces.value.clone();
         builder = builder.multicast(Multicast { group, interfaces });
     }
-    builder
+    crate::http::announce_replicas(builder, &config.replicated.value)
 }
 
 /// The given name, or one that is the same after a restart, since the others know this peer's

@@ -8,19 +8,22 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::http::Response;
+use ureq::http::uri::Authority;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 use ureq::{Agent, Body, RequestBuilder};
 
 use super::exit::{AGENT, CONFIG, Failure, UNREACHABLE, USAGE};
 use super::local::LocalConnector;
-use super::output::{self, Format};
+use super::output::{self, Format, printable};
 use crate::config::{Secret, read_secret};
 use crate::http::types::{ErrorBody, SCHEMA};
-use crate::http::{BearerToken, KEEPALIVE_EVERY};
+use crate::http::{BODY_BYTES_MAX, BearerToken, HEAD_BYTES_MAX, KEEPALIVE_EVERY, URI_BYTES_MAX};
 
-/// Names and keys in an address, which agents take up to 28 KiB of; a byte may take three there.
-const QUERY_BYTES_MAX: usize = 9_000;
+/// The longest DNS name with a port.
+const AUTHORITY_BYTES_MAX: usize = 253 + ":65535".len();
+/// Room in the request head for the bearer token and the standard headers.
+const STANDARD_HEADERS_BYTES: usize = 2 * 1024;
 
 /// An answer larger than this is not an agent's. A status with 1,000 streams has 200 KB.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -31,9 +34,10 @@ const KEEPALIVES_MISSED_MAX: u32 = 3;
 /// What every client takes.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ClientArgs {
-    /// URL of the agent's admin API
+    /// Address of the agent's admin API: a URL, HOST:PORT, or a port on this host
     #[arg(
         long,
+        alias = "http",
         env = "WEFT_AGENT",
         value_name = "URL",
         default_value = "http://127.0.0.1:7980",
@@ -86,16 +90,45 @@ impl Asked {
     }
 }
 
+/// Splits the values of a repeatable, comma-separated flag.
+pub(super) fn list(flag: &str, values: &[String]) -> Result<Vec<String>, Failure> {
+    weft::text::list::split_all(values)
+        .map_err(|error| Failure::new(USAGE, format!("{flag}: {error}")))
+}
+
 /// What an agent that asks for a token says to who has none, or another.
 const UNAUTHORIZED: u16 = 401;
 
-/// `http://HOST:PORT`, with or without the beginning.
+/// Parses `[http://]HOST[:PORT]`, `:PORT` or `PORT`. Without a host, the agent is on loopback.
 fn base_url(text: &str) -> Result<String, String> {
-    let rest = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-    if rest.is_empty() || rest.contains(['/', '?', '#', '@', ' ']) {
-        return Err("expected http://HOST:PORT".to_owned());
+    const EXPECTED: &str = "expected http://HOST:PORT, HOST:PORT or a port, such as localhost:7980";
+    let text = weft::text::trim(text);
+    let rest = match text.split_once("://") {
+        None => text,
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
+        Some(_) => return Err(format!("only plain HTTP is supported: {EXPECTED}")),
+    };
+    let rest = rest.trim_end_matches('/');
+    let port = rest.strip_prefix(':').unwrap_or(rest);
+    let is_port = port.bytes().all(|byte| byte.is_ascii_digit());
+    let rest = if is_port { format!("127.0.0.1:{port}") } else { rest.to_owned() };
+    let is_valid = rest.parse::<Authority>().is_ok_and(|authority| {
+        let has_valid_port = authority.port_u16().is_some() || authority.host() == rest;
+        has_valid_port && !rest.contains('@') && rest.len() <= AUTHORITY_BYTES_MAX
+    });
+    if is_valid { Ok(format!("http://{rest}")) } else { Err(EXPECTED.to_owned()) }
+}
+
+/// Rejects a part of a request that exceeds the agent's limit, before anything is sent.
+fn check_size(part: &str, bytes: usize, bytes_max: usize) -> Result<(), Failure> {
+    if bytes > bytes_max {
+        let problem = format!(
+            "the arguments are too long: the request {part} would have {bytes} bytes, and the \
+             limit is {bytes_max}"
+        );
+        return Err(Failure::new(USAGE, problem));
     }
-    Ok(format!("http://{rest}"))
+    Ok(())
 }
 
 /// An agent's answer: the status code, and JSON of our schema.
@@ -122,7 +155,7 @@ impl Answer {
             Format::Json => format!("{}\n", self.document),
             Format::Table => table(&self.read()?),
         };
-        output::put(&text).map(|_| ())
+        output::put_as(format, &text).map(|_| ())
     }
 }
 
@@ -168,56 +201,31 @@ impl Client {
         }
     }
 
-    /// Asks; an answer that isn't a success is a failure.
-    pub(super) fn get(&self, path: &str) -> Result<Answer, Failure> {
-        accepted(self.get_any(path)?)
+    /// Sends a `GET` for a path and query, and fails on an error response.
+    pub(super) fn get(&self, target: &str) -> Result<Answer, Failure> {
+        accepted(self.get_any(target)?)
     }
 
-    /// Asks; an answer that isn't a success is an answer too.
-    pub(super) fn get_any(&self, path: &str) -> Result<Answer, Failure> {
-        let sent = self.authorised(self.http.get(format!("{}{path}", self.base))).call();
-        self.answer(sent)
-    }
-
-    /// As [`get`](Self::get), with a query.
-    pub(super) fn get_with(
-        &self,
-        path: &str,
-        query: &[(&str, &String)],
-    ) -> Result<Answer, Failure> {
-        let bytes: usize = query.iter().map(|(_, value)| value.len()).sum();
-        if bytes > QUERY_BYTES_MAX {
-            let problem =
-                format!("namespace and key are too long: {bytes} bytes, at most {QUERY_BYTES_MAX}");
-            return Err(Failure::new(USAGE, problem));
-        }
-        let mut request = self.authorised(self.http.get(format!("{}{path}", self.base)));
-        for (name, value) in query {
-            request = request.query(*name, value.as_str());
-        }
-        accepted(self.answer(request.call())?)
+    /// Like [`get`](Self::get), but also returns error responses.
+    pub(super) fn get_any(&self, target: &str) -> Result<Answer, Failure> {
+        self.answer(self.authorised(self.http.get(self.url(target)?)).call())
     }
 
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<Answer, Failure> {
         let bytes = serde_json::to_vec(body).expect("invariant: our own types serialise");
+        check_size("body", bytes.len(), BODY_BYTES_MAX)?;
         let sent = self
-            .authorised(self.http.post(format!("{}{path}", self.base)))
+            .authorised(self.http.post(self.url(path)?))
             .header("content-type", "application/json")
             .send(&bytes);
         accepted(self.answer(sent)?)
     }
 
-    /// Opens a stream; the body is the caller's to read.
-    pub(super) fn stream(
-        &self,
-        path: &str,
-        query: &[(&str, String)],
-        headers: &[(&str, String)],
-    ) -> Result<Body, Failure> {
-        let mut request = self.authorised(self.http.get(format!("{}{path}", self.base)));
-        for (name, value) in query {
-            request = request.query(*name, value);
-        }
+    /// Sends a `GET` and returns the response body as a stream.
+    pub(super) fn stream(&self, target: &str, headers: &[(&str, String)]) -> Result<Body, Failure> {
+        let header_bytes: usize = headers.iter().map(|(_, value)| value.len()).sum();
+        let mut request = self.authorised(self.http.get(self.url(target)?));
+        check_size("head", target.len() + header_bytes + STANDARD_HEADERS_BYTES, HEAD_BYTES_MAX)?;
         for (name, value) in headers {
             request = request.header(*name, value);
         }
@@ -227,6 +235,11 @@ impl Client {
         }
         accepted(self.answer(Ok(response))?)?;
         unreachable!("a refusal is a failure")
+    }
+
+    fn url(&self, target: &str) -> Result<String, Failure> {
+        check_size("URL", target.len(), URI_BYTES_MAX)?;
+        Ok(format!("{}{target}", self.base))
     }
 
     fn answer(&self, sent: Result<Response<Body>, ureq::Error>) -> Result<Answer, Failure> {
@@ -251,7 +264,11 @@ impl Client {
             ureq::Error::Timeout(_) => "request timed out (--timeout)".to_owned(),
             error => error.to_string(),
         };
-        Failure::new(UNREACHABLE, format!("no response from the agent at {}: {problem}", self.base))
+        let has_port = self.base.rsplit(':').next().is_some_and(|port| port.parse::<u16>().is_ok());
+        let hint =
+            if has_port { "" } else { "; --agent has no port, so 80 was used instead of 7980" };
+        let message = format!("no response from the agent at {}: {problem}{hint}", self.base);
+        Failure::new(UNREACHABLE, message)
     }
 }
 
@@ -280,6 +297,7 @@ fn accepted(answer: Answer) -> Result<Answer, Failure> {
     let Answer { status, document } = &answer;
     if !(200..300).contains(status) {
         let reason = answer.read::<ErrorBody>().map_or_else(|_| document.to_string(), |e| e.error);
+        let reason = printable(&reason);
         let hint = if *status == UNAUTHORIZED { "; pass --token-file" } else { "" };
         return Err(Failure::new(AGENT, format!("the agent returned {status}: {reason}{hint}")));
     }
@@ -304,7 +322,15 @@ mod tests {
     fn urls() {
         assert_eq!(base_url("http://127.0.0.1:1/"), Ok("http://127.0.0.1:1".into()));
         assert_eq!(base_url("[::1]:7980"), Ok("http://[::1]:7980".into()));
-        for bad in ["", "http://", "https://127.0.0.1", "http://a/b", "http://u@a"] {
+        for short in ["7980", ":7980", "http://:7980/", " HTTP://127.0.0.1:7980\r"] {
+            assert_eq!(base_url(short), Ok("http://127.0.0.1:7980".into()), "{short}");
+        }
+        assert_eq!(base_url("localhost"), Ok("http://localhost".into()));
+        assert_eq!(base_url("[::1]"), Ok("http://[::1]".into()));
+        let long = "a".repeat(70_000);
+        let bad_ports = ["a:", "a:x", "a:65536", "65536", "::1:7980", "a:1,b:2"];
+        let others = ["", "http://", "https://127.0.0.1", "http://a/b", "http://u@a", "a b", &long];
+        for bad in bad_ports.into_iter().chain(others) {
             assert!(base_url(bad).is_err(), "{bad}");
         }
     }

@@ -43,11 +43,9 @@ impl Failure {
         Self { code, message: message.into() }
     }
 
-    /// Says it on stderr and gives the exit code.
+    /// Prints the message to stderr and returns the exit code.
     pub(super) fn report(self) -> ExitCode {
-        use std::io::Write as _;
-        // Nobody is left to tell when stderr is closed.
-        drop(writeln!(std::io::stderr(), "weft: {}", self.message));
+        super::output::diagnostic(&format!("weft: {}", self.message));
         code(self.code)
     }
 }

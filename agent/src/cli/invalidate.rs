@@ -1,31 +1,33 @@
 //! `weft invalidate`: publishes invalidations, splitting long key lists into several requests.
 
 use std::collections::BTreeSet;
-use std::io::BufRead as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use serde::Serialize;
 use weft::Stage;
 
-use super::client::{Client, ClientArgs};
+use super::client::{Client, ClientArgs, list};
 use super::exit::{self, EXIT_CODES_HELP, Failure, NO, USAGE};
+use super::key_list::KeyListArgs;
 use super::op::{self, WaitArgs};
 use super::output::{self, Format};
+use super::{hints, namespace};
 use crate::http::types::{
     AcksAnswer, InvalidateAnswer, InvalidateRequest, MissingLine, OperationAnswer,
-    OperationRequest, PriorityName, SCHEMA, WaitRequest,
+    OperationRequest, PriorityName, WaitRequest,
 };
-use crate::http::{ACK_TIMEOUT_MAX, INVALIDATE_BODY_BYTES_MAX, INVALIDATE_KEYS_MAX, to_hex};
+use crate::http::{ACK_TIMEOUT_MAX, BODY_BYTES_MAX, INVALIDATE_KEYS_MAX, to_hex};
 
 /// A byte of a key takes at most six in JSON (as `\u0000`).
 const JSON_BYTES_PER_BYTE_MAX: usize = 6;
-/// An agent waits for 3 seconds until others have applied something, and this program a little longer.
+/// The agent waits at most 3 s for acknowledgements, so a much longer `--timeout` would mislead.
 const ACKED_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Quotes and comma.
 const JSON_BYTES_PER_KEY: usize = 3;
-/// The rest of the request: braces, field names and the namespace.
-const JSON_BYTES_AROUND: usize = 1024;
+/// The rest of the request: field names, the namespace, the reason and the lists of targets.
+const JSON_BYTES_AROUND: usize = 64 * 1024;
 
 /// Invalidate cache entries on all peers.
 ///
@@ -34,12 +36,16 @@ const JSON_BYTES_AROUND: usize = 1024;
 /// waits for confirmation and exits 1 on timeout. A timeout does not undo the invalidation.
 ///
 /// KEY is literal: use --pattern for wildcards. To remove replicated values, use `weft delete`.
+///
+/// --stdin reads UTF-8 or UTF-16 text with any line endings. It stops at a key with surrounding
+/// whitespace, a control character or invalid UTF-8, unless --trim or --verbatim says how to read it.
 #[derive(Debug, Args)]
 // So that who names none of them is told of all.
 #[command(group = ArgGroup::new("what").args(["keys", "tag", "prefix", "pattern", "all", "stdin"]).required(true).multiple(true))]
 #[command(after_long_help = format!(
     "Examples:
   weft invalidate --namespace users 42 43
+  weft invalidate --namespace users,profiles 42
   weft invalidate --namespace users --tag staff --reason 'roles were changed'
   weft invalidate --namespace pages --prefix /blog/ --pattern '/shop/*/price'
   weft invalidate --namespace pages --all --soft
@@ -51,9 +57,9 @@ const JSON_BYTES_AROUND: usize = 1024;
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct InvalidateArgs {
-    /// Namespace (cache name)
-    #[arg(short, long, value_name = "NAME", default_value = "default")]
-    namespace: String,
+    /// Namespaces (cache names), comma-separated [default: default]
+    #[arg(short, long, value_name = "NAMES")]
+    namespace: Vec<String>,
     /// Invalidate every entry in the namespace
     #[arg(long, conflicts_with_all = ["stdin", "keys", "tag", "prefix", "pattern"])]
     all: bool,
@@ -76,14 +82,14 @@ pub(super) struct InvalidateArgs {
     /// Send priority; high goes ahead of queued records
     #[arg(long, value_enum, value_name = "WHICH", default_value_t)]
     priority: PriorityName,
-    /// Apply only on this peer and any other listed peers or zones; repeatable
+    /// Apply only on these peers (comma-separated) and in any listed zones
     #[arg(long, value_name = "PEER")]
     only_peer: Vec<String>,
-    /// Apply only in this zone and any other listed peers or zones; repeatable
+    /// Apply only in these zones (comma-separated) and on any listed peers
     #[arg(long, value_name = "ZONE")]
     only_zone: Vec<String>,
     /// Apply only in the agent's region and these regions (comma-separated)
-    #[arg(long, value_name = "REGIONS", value_delimiter = ',', conflicts_with = "only_here")]
+    #[arg(long, value_name = "REGIONS", conflicts_with = "only_here")]
     regions: Vec<String>,
     /// Apply only in the agent's region
     #[arg(long, conflicts_with = "wait")]
@@ -94,6 +100,8 @@ pub(super) struct InvalidateArgs {
     /// Also read keys from stdin, one per line
     #[arg(long)]
     stdin: bool,
+    #[command(flatten)]
+    key_list: KeyListArgs,
     /// Keys to invalidate
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
@@ -109,97 +117,113 @@ pub(super) struct InvalidateArgs {
     client: ClientArgs,
 }
 
+impl InvalidateArgs {
+    fn namespaces(&self) -> Result<Vec<String>, Failure> {
+        let mut names = list("--namespace", &self.namespace)?;
+        let mut seen = BTreeSet::new();
+        names.retain(|name| seen.insert(name.clone()));
+        if names.is_empty() {
+            names.push(namespace::DEFAULT.to_owned());
+        }
+        Ok(names)
+    }
+
+    /// Returns the request without its namespace and keys.
+    fn request(&self) -> Result<InvalidateRequest, Failure> {
+        let regions = list("--regions", &self.regions)?;
+        Ok(InvalidateRequest {
+            all: self.all,
+            tags: self.tag.clone(),
+            prefixes: self.prefix.clone(),
+            patterns: self.pattern.clone(),
+            reason: self.reason.clone(),
+            soft: self.soft,
+            cascade: self.cascade,
+            priority: self.priority,
+            only_peers: list("--only-peer", &self.only_peer)?,
+            only_zones: list("--only-zone", &self.only_zone)?,
+            only_regions: (self.only_here || !regions.is_empty()).then_some(regions),
+            // The requested stage is awaited once, after the last request.
+            wait: self.wait.request()?.map(|wait| WaitRequest { stage: Stage::Sent, ..wait }),
+            acked: self.acked,
+            zones: self.zones,
+            timeout_ms: self.acked.map(|_| ack_timeout_ms(self.wait.ack_timeout())),
+            ..Default::default()
+        })
+    }
+
+    /// Describes the ways in which the flags may not mean what the user intended.
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        const REPEAT: &str = "repeat the flag for each value";
+        let warnings = [
+            self.namespace.is_empty().then(namespace::default_warning),
+            hints::wildcard("--prefix", &self.prefix, hints::OMIT_WILDCARD),
+            hints::wildcard("--tag", &self.tag, "tags are matched exactly"),
+            hints::comma("--tag", &self.tag, REPEAT),
+            hints::comma("--prefix", &self.prefix, REPEAT),
+            hints::comma("--pattern", &self.pattern, REPEAT),
+        ];
+        warnings.into_iter().flatten()
+    }
+}
+
+/// The output of `--output json`.
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    answer: InvalidateAnswer,
+    namespaces: Vec<String>,
+}
+
 pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
     if args.acked.is_some() && args.wait.timeout() > ACKED_TIMEOUT_MAX {
         let most = ACKED_TIMEOUT_MAX.as_secs();
         return Err(Failure::new(USAGE, format!("--timeout must be at most {most}s with --acked")));
     }
+    let (namespaces, wait) = (args.namespaces()?, args.wait.request()?);
+    if wait.is_some() && namespaces.len() > 1 {
+        let problem = "--wait takes one namespace, because namespaces can be forwarded to \
+                       different regions: run the command once for each";
+        return Err(Failure::new(USAGE, problem));
+    }
     let mut sender = Sender {
         client: Client::new(&args.client, args.wait.timeout())?,
-        request: InvalidateRequest {
-            namespace: args.namespace.clone(),
-            tags: args.tag.clone(),
-            prefixes: args.prefix.clone(),
-            patterns: args.pattern.clone(),
-            reason: args.reason.clone(),
-            soft: args.soft,
-            cascade: args.cascade,
-            priority: args.priority,
-            only_peers: args.only_peer.clone(),
-            only_zones: args.only_zone.clone(),
-            only_regions: (args.only_here || !args.regions.is_empty())
-                .then(|| args.regions.clone()),
-            // It is waited for once, when all is published.
-            wait: args.wait.request().map(|wait| WaitRequest { stage: Stage::Sent, ..wait }),
-            acked: args.acked,
-            zones: args.zones,
-            timeout_ms: args.acked.map(|_| patience(args.wait.timeout())),
-            ..Default::default()
-        },
+        namespaces,
+        request: args.request()?,
         bytes: 0,
-        published: 0,
-        acks: None,
+        total: InvalidateAnswer::new(0),
+        wildcard: None,
         id: None,
         awaited: BTreeSet::new(),
     };
-    if args.all || !(args.tag.is_empty() && args.prefix.is_empty() && args.pattern.is_empty()) {
-        sender.request.all = args.all;
-        sender.send()?;
+    sender.publish(args).map_err(|failure| after(sender.total.published, failure))?;
+    if let Some(wait) = wait {
+        let operation = sender.wait(args, wait);
+        sender.total.operation =
+            operation.map_err(|failure| after(sender.total.published, failure))?;
     }
-    for key in &args.keys {
-        sender.add(key.clone().into_bytes())?;
-    }
-    if args.stdin {
-        for line in std::io::stdin().lock().split(b'\n') {
-            let read_failed = |error| Failure::new(USAGE, format!("cannot read stdin: {error}"));
-            let mut key = line.map_err(read_failed)?;
-            if key.last() == Some(&b'\r') {
-                key.pop();
-            }
-            if !key.is_empty() {
-                sender.add(key)?;
-            }
-        }
-    }
-    sender.flush()?;
-    let Sender { published, acks, id, awaited, .. } = sender;
-    let mut operation = None::<OperationAnswer>;
-    if let Some(wait) = args.wait.request().filter(|_| id.is_some()) {
-        if awaited.is_empty() {
-            return Err(after(
-                published,
-                Failure::new(
-                    NO,
-                    "cannot reach a quorum: no region receives all of the keys".to_owned(),
-                ),
-            ));
-        }
-        let (regions, namespace) = (awaited.into_iter().collect(), Some(args.namespace.clone()));
-        let wait = Some(WaitRequest { regions, namespace, ..wait });
-        let client = args.wait.client(&args.client)?;
-        let answer = client.post("/v1/operations", &OperationRequest { id, wait });
-        operation = Some(answer.map_err(|failure| after(published, failure))?.read()?);
-    }
-    let has_enough = acks.as_ref().is_none_or(|acks| acks.enough)
-        && !operation.as_ref().is_some_and(OperationAnswer::is_late);
-    let shown = match args.client.output {
+    let Sender { total: mut answer, namespaces, wildcard, .. } = sender;
+    let empty = (answer.published == 0).then(|| "stdin contained no keys".to_owned());
+    answer.warnings.extend(empty.into_iter().chain(wildcard).chain(args.warnings()));
+    answer.warnings.iter().for_each(|warning| output::warn(warning));
+    let has_enough = answer.acks.as_ref().is_none_or(|acks| acks.enough)
+        && !answer.operation.as_ref().is_some_and(OperationAnswer::is_late);
+    let text = match args.client.output {
         Format::Table => {
-            let acks = acks.as_ref().map_or(String::new(), who);
-            format!(
-                "{published} published{acks}\n{}",
-                operation.as_ref().map_or(String::new(), op::table)
-            )
+            let acks = answer.acks.as_ref().map_or(String::new(), who);
+            let operation = answer.operation.as_ref().map_or(String::new(), op::table);
+            format!("{} published{acks}\n{operation}", answer.published)
         }
         Format::Json => {
-            let answer = InvalidateAnswer { schema: SCHEMA, published, acks, operation };
-            let json = serde_json::to_string(&answer).expect("invariant: our own types serialise");
-            format!("{json}\n")
+            let json = serde_json::to_string(&Report { answer, namespaces });
+            json.expect("invariant: our own types serialise") + "\n"
         }
     };
-    output::write(&shown).map(|done| if has_enough { done } else { exit::code(NO) })
+    output::put_as(args.client.output, &text)?;
+    Ok(if has_enough { ExitCode::SUCCESS } else { exit::code(NO) })
 }
 
-/// Says what was done before a failure.
+/// Adds to a failure how many invalidations were published before it.
 fn after(published: usize, mut failure: Failure) -> Failure {
     if published > 0 {
         failure.message += &format!(" (after {published} were published)");
@@ -207,8 +231,9 @@ fn after(published: usize, mut failure: Failure) -> Failure {
     failure
 }
 
-/// How long the agent is to wait for other peers, in milliseconds: less than this program waits for it.
-pub(super) fn patience(timeout: Duration) -> u64 {
+/// Returns how long the agent may wait for acknowledgements, leaving it time to respond before
+/// `timeout`.
+pub(super) fn ack_timeout_ms(timeout: Duration) -> u64 {
     let most = timeout.mul_f64(0.8).min(ACK_TIMEOUT_MAX);
     u64::try_from(most.as_millis()).unwrap_or(u64::MAX).max(1)
 }
@@ -229,31 +254,73 @@ fn who(acks: &AcksAnswer) -> String {
     }
 }
 
-/// Gathers keys into requests that the agent takes.
+/// Batches keys into requests that fit the agent's limits, and sends each to every namespace.
 struct Sender {
     client: Client,
+    namespaces: Vec<String>,
     request: InvalidateRequest,
-    /// The most that the gathered keys can take in JSON.
+    /// An upper bound on the size of the batched keys in JSON.
     bytes: usize,
-    published: usize,
-    /// Of the last request; those before it had enough.
-    acks: Option<AcksAnswer>,
-    /// The last operation, which includes those before it, and the regions of all.
+    /// The combined responses. `acks` is from the first request with too few, or else the last.
+    total: InvalidateAnswer,
+    /// A warning about the first key that looks like a pattern.
+    wildcard: Option<String>,
+    /// The ID of the last operation, which covers the earlier ones.
     id: Option<String>,
+    /// The regions to wait for.
     awaited: BTreeSet<String>,
 }
 
 impl Sender {
+    fn publish(&mut self, args: &InvalidateArgs) -> Result<(), Failure> {
+        if args.all || !(args.tag.is_empty() && args.prefix.is_empty() && args.pattern.is_empty()) {
+            self.send()?;
+        }
+        for key in &args.keys {
+            self.add(key.clone().into_bytes())?;
+        }
+        if args.stdin {
+            let invalid = |problem| Failure::new(USAGE, format!("cannot read stdin: {problem}"));
+            for key in args.key_list.read(std::io::stdin().lock()) {
+                self.add(key.map_err(invalid)?)?;
+            }
+        }
+        self.flush()
+    }
+
+    /// Waits for the published invalidations in other regions. Returns `None` if there were none.
+    fn wait(
+        &self,
+        args: &InvalidateArgs,
+        wait: WaitRequest,
+    ) -> Result<Option<OperationAnswer>, Failure> {
+        if self.id.is_none() {
+            return Ok(None);
+        }
+        if self.awaited.is_empty() {
+            let problem = "cannot reach a quorum: no region receives all of the keys";
+            return Err(Failure::new(NO, problem));
+        }
+        let regions = self.awaited.iter().cloned().collect();
+        let wait = WaitRequest { regions, namespace: Some(self.request.namespace.clone()), ..wait };
+        let request = OperationRequest { id: self.id.clone(), wait: Some(wait) };
+        args.wait.client(&args.client)?.post("/v1/operations", &request)?.read().map(Some)
+    }
+
     fn add(&mut self, key: Vec<u8>) -> Result<(), Failure> {
         let bytes = key.len() * JSON_BYTES_PER_BYTE_MAX + JSON_BYTES_PER_KEY;
         let count = self.request.keys.len() + self.request.keys_hex.len();
-        let room = INVALIDATE_BODY_BYTES_MAX - JSON_BYTES_AROUND;
-        if count == INVALIDATE_KEYS_MAX || self.bytes + bytes > room {
+        if count == INVALIDATE_KEYS_MAX || self.bytes + bytes > BODY_BYTES_MAX - JSON_BYTES_AROUND {
             self.flush()?;
         }
         self.bytes += bytes;
         match String::from_utf8(key) {
-            Ok(text) => self.request.keys.push(text),
+            Ok(text) => {
+                if self.wildcard.is_none() {
+                    self.wildcard = hints::wildcard("key", [&text], hints::USE_PATTERN);
+                }
+                self.request.keys.push(text);
+            }
             Err(error) => self.request.keys_hex.push(to_hex(error.as_bytes())),
         }
         Ok(())
@@ -265,9 +332,18 @@ impl Sender {
     }
 
     fn send(&mut self) -> Result<(), Failure> {
-        let sent = self.client.post("/v1/invalidate", &self.request);
-        let answer: InvalidateAnswer =
-            sent.map_err(|failure| after(self.published, failure))?.read()?;
+        for namespace in self.namespaces.clone() {
+            self.request.namespace = namespace;
+            let answer = self.client.post("/v1/invalidate", &self.request)?.read()?;
+            self.record(answer);
+        }
+        let InvalidateRequest { keys, keys_hex, tags, prefixes, patterns, .. } = &mut self.request;
+        [keys, keys_hex, tags, prefixes, patterns].into_iter().for_each(Vec::clear);
+        self.bytes = 0;
+        Ok(())
+    }
+
+    fn record(&mut self, answer: InvalidateAnswer) {
         if let Some(OperationAnswer { id, regions, .. }) = answer.operation {
             let is_quorum = self.request.wait.as_ref().is_some_and(|wait| wait.quorum.is_some());
             if self.id.replace(id).is_some() && is_quorum {
@@ -276,15 +352,14 @@ impl Sender {
                 self.awaited.extend(regions.into_keys());
             }
         }
-        self.published += answer.published;
-        // An answer that was not enough stays the answer.
-        if self.acks.as_ref().is_none_or(|acks| acks.enough) {
-            self.acks = answer.acks;
+        self.total.published += answer.published;
+        if self.total.acks.as_ref().is_none_or(|acks| acks.enough) {
+            self.total.acks = answer.acks;
         }
-        let InvalidateRequest { keys, tags, prefixes, patterns, .. } = &mut self.request;
-        [keys, tags, prefixes, patterns].into_iter().for_each(Vec::clear);
-        self.request.keys_hex.clear();
-        self.bytes = 0;
-        Ok(())
+        for warning in answer.warnings {
+            if !self.total.warnings.contains(&warning) {
+                self.total.warnings.push(warning);
+            }
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! clients of an agent's admin API and depend only on its JSON. Data goes to stdout and diagnostics
 //! to stderr. See `docs/reference/cli.md` for the commands and exit codes.
 
+mod about;
 mod agent;
 mod agent_args;
 mod check;
@@ -12,13 +13,17 @@ mod config;
 mod demo;
 mod exit;
 mod forget;
+mod hints;
 mod invalidate;
+mod key_list;
 mod keys;
 mod local;
 mod members;
+mod namespace;
 mod notify;
 mod op;
 mod output;
+mod query;
 mod records;
 mod regions;
 mod signals;
@@ -34,7 +39,7 @@ mod tests;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 use self::exit::{EXIT_CODES_HELP, Failure};
 
@@ -45,7 +50,6 @@ use self::exit::{EXIT_CODES_HELP, Failure};
     version,
     max_term_width = 100,
     arg_required_else_help = true,
-    disable_help_subcommand = true,
     after_long_help = format!("{}\n{EXIT_CODES_HELP}", concat!(
         "Examples:\n",
         "  weft demo                                  run a five-peer demo on this machine\n",
@@ -84,6 +88,8 @@ enum Command {
     Wait(wait::WaitArgs),
     Keys(keys::KeysArgs),
     Config(config::ConfigArgs),
+    Completions(about::CompletionsArgs),
+    Version(about::VersionArgs),
     /// Run one peer of `weft demo` (internal).
     #[command(hide = true)]
     DemoPeer(demo::peer::PeerArgs),
@@ -160,6 +166,8 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Wait(args) => wait::run(&args),
         Command::Keys(args) => keys::run(&args),
         Command::Config(args) => config::run(&args),
+        Command::Completions(args) => about::completions(&args, &Cli::command()),
+        Command::Version(_) => about::version(&Cli::command()),
         Command::DemoPeer(args) => Ok(demo::peer::run(args)?),
         Command::Sim { .. } => Err(Failure::new(
             exit::USAGE,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use weft::Stage;
 
-use super::client::{Client, ClientArgs};
+use super::client::{Client, ClientArgs, list};
 use super::exit::{EXIT_CODES_HELP, Failure, NO, code};
 use super::output::printable;
 use super::table::{Align, Table};
@@ -50,7 +50,7 @@ pub(super) struct WaitArgs {
     #[arg(long, value_name = "STAGE")]
     wait: Option<Stage>,
     /// Wait only for these regions (comma-separated)
-    #[arg(long, value_name = "REGIONS", value_delimiter = ',', requires = "wait")]
+    #[arg(long, value_name = "REGIONS", requires = "wait")]
     wait_in: Vec<String>,
     /// Stop waiting once this many regions reach the stage
     #[arg(long, value_name = "N", requires = "wait")]
@@ -61,20 +61,26 @@ pub(super) struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// For requests that wait for no region.
+    /// Returns the time available for acknowledgements from the agent's own region.
+    pub(super) fn ack_timeout(&self) -> Duration {
+        self.timeout.unwrap_or(ANSWER_TIMEOUT)
+    }
+
+    /// Returns the timeout of a request that does not wait for other regions.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.filter(|_| self.wait.is_none()).unwrap_or(ANSWER_TIMEOUT)
     }
 
-    pub(super) fn request(&self) -> Option<WaitRequest> {
-        let patience = self.timeout.unwrap_or(WAIT_TIMEOUT).as_millis();
-        Some(WaitRequest {
-            stage: self.wait?,
-            regions: self.wait_in.clone(),
+    pub(super) fn request(&self) -> Result<Option<WaitRequest>, Failure> {
+        let Some(stage) = self.wait else { return Ok(None) };
+        let timeout_ms = self.timeout.unwrap_or(WAIT_TIMEOUT).as_millis();
+        Ok(Some(WaitRequest {
+            stage,
+            regions: list("--wait-in", &self.wait_in)?,
             namespace: None,
             quorum: self.quorum,
-            timeout_ms: Some(u64::try_from(patience).unwrap_or(u64::MAX)),
-        })
+            timeout_ms: Some(u64::try_from(timeout_ms).unwrap_or(u64::MAX)),
+        }))
     }
 
     /// One that waits for longer than the agent does.
@@ -86,7 +92,7 @@ impl WaitArgs {
 
 pub(super) fn run(args: &OpArgs) -> Result<ExitCode, Failure> {
     let id = args.id.clone();
-    let request = OperationRequest { id, wait: args.wait.request() };
+    let request = OperationRequest { id, wait: args.wait.request()? };
     let answer = args.wait.client(&args.client)?.post("/v1/operations", &request)?;
     answer.print(args.client.output, table)?;
     Ok(if answer.read::<OperationAnswer>()?.is_late() { code(NO) } else { ExitCode::SUCCESS })

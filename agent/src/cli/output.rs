@@ -1,9 +1,14 @@
-//! Output formats and stdout helpers. A closed pipe is not an error.
+//! Output formats, and all writes to stdout and stderr. A closed pipe is not an error.
+//!
+//! Output can contain text from other users and peers. On a terminal, its control characters are
+//! escaped here, so that no command can forget to. Output to a pipe or file is unchanged.
 
-use std::io::{self, Write as _};
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use super::exit::{AGENT, Failure};
+use crate::http::abridge;
 
 /// How a client shows its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -27,8 +32,18 @@ pub(super) enum Reader {
     Gone,
 }
 
-/// Writes all of `text` at once, so that a stream shows each line as it comes.
-pub(super) fn put(text: impl AsRef<[u8]>) -> Result<Reader, Failure> {
+/// Writes and flushes human-readable text.
+pub(super) fn put(text: &str) -> Result<Reader, Failure> {
+    put_as(Format::Table, text)
+}
+
+/// Writes and flushes text that is in `format`, escaping it if stdout is a terminal.
+pub(super) fn put_as(format: Format, text: &str) -> Result<Reader, Failure> {
+    if io::stdout().is_terminal() { put_raw(for_terminal(format, text)) } else { put_raw(text) }
+}
+
+/// Writes and flushes exactly these bytes, even to a terminal.
+pub(super) fn put_raw(text: impl AsRef<[u8]>) -> Result<Reader, Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(Reader::There),
@@ -37,7 +52,37 @@ pub(super) fn put(text: impl AsRef<[u8]>) -> Result<Reader, Failure> {
     }
 }
 
-/// Text from elsewhere, made safe for a terminal: control characters are written out.
+/// Writes an escaped diagnostic of bounded length to stderr.
+pub(super) fn diagnostic(text: &str) {
+    let text = for_terminal(Format::Table, text);
+    // A failure to write to stderr cannot be reported.
+    drop(writeln!(io::stderr(), "{}", abridge(&text)));
+}
+
+/// Warns on stderr that a command may not have done what the user intended.
+pub(super) fn warn(text: &str) {
+    diagnostic(&format!("weft: warning: {}", printable(text)));
+}
+
+/// Escapes the characters that control a terminal or reorder its text, except LF and tab.
+///
+/// In JSON these can occur only within strings, so the escaped document has the same meaning.
+fn for_terminal(format: Format, text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        let reorders = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        let is_unsafe = reorders || (c.is_control() && !matches!(c, '\n' | '\t'));
+        match format {
+            _ if !is_unsafe => out.push(c),
+            Format::Table => out.extend(c.escape_default()),
+            Format::Json => write!(out, "\\u{:04x}", u32::from(c))
+                .expect("invariant: writing to a String cannot fail"),
+        }
+    }
+    out
+}
+
+/// Escapes all control characters, so that `text` stays within one line or table cell.
 pub(super) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

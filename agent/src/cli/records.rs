@@ -9,6 +9,7 @@ use weft_proto::limits::KEY_BYTES_MAX;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure, USAGE};
+use super::namespace::NamespaceArg;
 use crate::http::to_hex;
 use crate::http::types::InvalidateAnswer;
 use crate::http::{LeaseRequest, MessageRequest};
@@ -27,9 +28,8 @@ use crate::http::{LeaseRequest, MessageRequest};
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct LeaseArgs {
-    /// Namespace (cache name)
-    #[arg(short, long, value_name = "NAME", default_value = "default")]
-    namespace: String,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     /// Name of the lease
     #[arg(value_name = "LEASE")]
     name: String,
@@ -49,7 +49,7 @@ pub(super) fn lease(args: &LeaseArgs) -> Result<ExitCode, Failure> {
     // A lifetime of 0 would end it.
     let lifetime = args.lifetime.map_or(0, |lifetime| lifetime.as_millis().max(1));
     let request = LeaseRequest {
-        namespace: args.namespace.clone(),
+        namespace: args.namespace.name().to_owned(),
         name: args.name.clone(),
         lifetime_ms: u64::try_from(lifetime).unwrap_or(u64::MAX),
     };
@@ -57,6 +57,7 @@ pub(super) fn lease(args: &LeaseArgs) -> Result<ExitCode, Failure> {
     let answer = client.post("/v1/lease", &request)?;
     let done = if args.revoke { "revoked\n" } else { "granted\n" };
     answer.print(args.client.output, |_: &InvalidateAnswer| done.to_owned())?;
+    args.namespace.warn_if_default();
     Ok(ExitCode::SUCCESS)
 }
 
@@ -72,9 +73,8 @@ pub(super) fn lease(args: &LeaseArgs) -> Result<ExitCode, Failure> {
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct PublishArgs {
-    /// Namespace (cache name)
-    #[arg(short, long, value_name = "NAME", default_value = "default")]
-    namespace: String,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     /// Key to publish under
     #[arg(value_name = "KEY")]
     key: String,
@@ -88,7 +88,7 @@ pub(super) struct PublishArgs {
 }
 
 pub(super) fn publish(args: &PublishArgs) -> Result<ExitCode, Failure> {
-    let (namespace, key) = (args.namespace.clone(), args.key.clone());
+    let (namespace, key) = (args.namespace.name().to_owned(), args.key.clone());
     let mut request = MessageRequest { namespace, key, ..MessageRequest::default() };
     if let Some(message) = &args.message {
         request.message = Some(message.clone());
@@ -102,5 +102,6 @@ pub(super) fn publish(args: &PublishArgs) -> Result<ExitCode, Failure> {
     let client = Client::new(&args.client, args.timeout.timeout)?;
     let answer = client.post("/v1/publish", &request)?;
     answer.print(args.client.output, |_: &InvalidateAnswer| "published\n".to_owned())?;
+    args.namespace.warn_if_default();
     Ok(ExitCode::SUCCESS)
 }

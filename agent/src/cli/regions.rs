@@ -6,7 +6,9 @@ use clap::{Args, ValueEnum};
 
 use super::client::Asked;
 use super::exit::{EXIT_CODES_HELP, Failure};
+use super::namespace::NamespaceArg;
 use super::output::printable;
+use super::query::Target;
 use super::table::{Align, Table};
 use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, WhyAnswer};
 
@@ -65,9 +67,8 @@ enum Action {
 #[derive(Debug, Args)]
 #[command(after_long_help = format!("Examples:\n  weft why -n users vip/7\n\n{EXIT_CODES_HELP}"))]
 pub(super) struct WhyArgs {
-    /// Namespace (cache name)
-    #[arg(short, long, value_name = "NAME", default_value = "default")]
-    namespace: String,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     /// Key to look up
     key: String,
     #[command(flatten)]
@@ -92,7 +93,9 @@ pub(super) fn link(LinkArgs { action, region, asked }: &LinkArgs) -> Result<Exit
 }
 
 pub(super) fn why(WhyArgs { namespace, key, asked }: &WhyArgs) -> Result<ExitCode, Failure> {
-    let answer = asked.client()?.get_with("/v1/why", &[("namespace", namespace), ("key", key)])?;
+    let target = Target::new("/v1/why").param("namespace", namespace.name()).key("key", &**key)?;
+    let answer = asked.client()?.get(target.as_str())?;
+    namespace.warn_if_default();
     answer.print(asked.client.output, |WhyAnswer { why, regions, .. }: &WhyAnswer| {
         let why = printable(why);
         if regions.is_empty() {

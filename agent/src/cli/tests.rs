@@ -1,7 +1,5 @@
 //! Tests of argument parsing and help text across all commands.
 
-use clap::CommandFactory as _;
-
 use super::*;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {

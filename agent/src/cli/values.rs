@@ -9,8 +9,10 @@ use weft_proto::wire::value::VALUE_BYTES_MAX;
 
 use super::client::{Asked, Client};
 use super::exit::{self, AGENT, EXIT_CODES_HELP, Failure, NO, USAGE};
-use super::invalidate::patience;
+use super::invalidate::ack_timeout_ms;
 use super::output::{self, Format, Reader};
+use super::query::Target;
+use super::{hints, namespace};
 use crate::http::types::{DeleteRequest, SetRequest, ValueAnswer, ValueLine, WrittenAnswer};
 use crate::http::{from_hex, to_hex};
 
@@ -18,13 +20,17 @@ use crate::http::{from_hex, to_hex};
 #[derive(Debug, Args)]
 struct Place {
     /// Namespace that the agent replicates (see `weft agent --replicated`)
-    #[arg(short, long, value_name = "NAME")]
+    #[arg(short, long, value_name = "NAME", value_parser = namespace::parse_one)]
     namespace: String,
     #[command(flatten)]
     asked: Asked,
 }
 
 impl Place {
+    fn target(&self, path: &str) -> Target {
+        Target::new(path).param("namespace", &*self.namespace)
+    }
+
     fn is_for_people(&self) -> bool {
         self.asked.client.output == Format::Table
     }
@@ -33,7 +39,7 @@ impl Place {
 /// Print a replicated value.
 ///
 /// Reads the agent's own replica. Prints the value and a newline, in hexadecimal if it is not valid
-/// UTF-8. Exits 1 if the key does not exist.
+/// UTF-8. On a terminal, control characters are escaped. Exits 1 if the key does not exist.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n pictures logo --raw > logo.png\n\n{EXIT_CODES_HELP}"))]
 pub(super) struct GetArgs {
@@ -42,14 +48,14 @@ pub(super) struct GetArgs {
     /// Key to read
     #[arg(value_name = "KEY")]
     key: String,
-    /// Print the exact bytes, without hexadecimal encoding or a trailing newline
+    /// Print the exact bytes, without hexadecimal encoding, escaping or a trailing newline
     #[arg(long, conflicts_with = "output")]
     raw: bool,
 }
 
 pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
-    let query = [("namespace", &args.place.namespace), ("key", &args.key)];
-    let answer = args.place.asked.client()?.get_with("/v1/values", &query)?;
+    let target = args.place.target("/v1/values").key("key", &*args.key)?;
+    let answer = args.place.asked.client()?.get(target.as_str())?;
     let found: ValueAnswer = answer.read()?;
     if !found.found && args.place.is_for_people() {
         return Ok(exit::code(NO));
@@ -57,7 +63,7 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
     if args.raw {
         let bytes = found.value.map(String::into_bytes);
         let digits = found.value_hex.as_deref().and_then(from_hex);
-        output::put(bytes.or(digits).unwrap_or_default())?;
+        output::put_raw(bytes.or(digits).unwrap_or_default())?;
         return Ok(if found.found { ExitCode::SUCCESS } else { exit::code(NO) });
     }
     answer.print(args.place.asked.client.output, |answer: &ValueAnswer| {
@@ -120,12 +126,12 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
         ttl_ms: args.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
         tags: args.tags.clone(),
         acked: args.acked,
-        timeout_ms: args.acked.map(|_| patience(args.place.asked.timeout.timeout)),
+        timeout_ms: args.acked.map(|_| ack_timeout_ms(args.place.asked.timeout.timeout)),
         ..SetRequest::default()
     };
     match String::from_utf8(value) {
-        // As text each of these would take six bytes.
-        Ok(text) if !text.contains('\0') => request.value = Some(text),
+        // JSON takes up to six bytes for a control character, which could exceed the body limit.
+        Ok(text) if !text.contains(|c: char| c.is_ascii_control()) => request.value = Some(text),
         Ok(text) => request.value_hex = Some(to_hex(text.as_bytes())),
         Err(error) => request.value_hex = Some(to_hex(error.as_bytes())),
     }
@@ -139,6 +145,9 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
             None => "set\n".to_owned(),
         }
     })?;
+    if let Some(warning) = hints::comma("--tag", &args.tags, "repeat the flag for each tag") {
+        output::warn(&warning);
+    }
     Ok(if done.acked_only.is_none() { ExitCode::SUCCESS } else { exit::code(NO) })
 }
 
@@ -174,6 +183,10 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
     let request = DeleteRequest { namespace, keys, all, tag, ..DeleteRequest::default() };
     let answer = args.place.asked.client()?.post("/v1/values/delete", &request)?;
     answer.print(args.place.asked.client.output, |_: &WrittenAnswer| "deleted\n".to_owned())?;
+    let key = hints::wildcard("key", &args.keys, "use --tag or --all to delete several values");
+    let tag = hints::wildcard("--tag", &args.tag, "tags are matched exactly");
+    let list = hints::comma("--tag", &args.tag, "run the command once for each tag");
+    [key, tag, list].iter().flatten().for_each(|warning| output::warn(warning));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -199,8 +212,11 @@ pub(super) struct DumpArgs {
 
 pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
     let client = Client::streaming(&args.place.asked.client, args.place.asked.timeout.timeout)?;
-    let query = [("namespace", args.place.namespace.clone()), ("prefix", args.prefix.clone())];
-    let body = client.stream("/v1/values/dump", &query, &[])?;
+    let target = args.place.target("/v1/values/dump").key("prefix", &*args.prefix)?;
+    let body = client.stream(target.as_str(), &[])?;
+    if let Some(warning) = hints::wildcard("--prefix", [&args.prefix], hints::OMIT_WILDCARD) {
+        output::warn(&warning);
+    }
     for line in BufReader::new(body.into_reader()).lines() {
         let broken = |error| Failure::new(AGENT, format!("the dump is incomplete: {error}"));
         let line = line.map_err(broken)?;
@@ -214,7 +230,7 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
         } else {
             format!("{line}\n")
         };
-        if output::put(&shown)? == Reader::Gone {
+        if output::put_as(args.place.asked.client.output, &shown)? == Reader::Gone {
             break;
         }
     }

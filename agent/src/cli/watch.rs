@@ -9,6 +9,8 @@ use weft::Cursor;
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{AGENT, EXIT_CODES_HELP, Failure, UNREACHABLE};
 use super::output::{self, Format, Reader, printable};
+use super::query::Target;
+use super::{hints, namespace};
 use crate::http::types::SCHEMA;
 use crate::http::watch_line::WatchLine;
 
@@ -37,7 +39,7 @@ use crate::http::watch_line::WatchLine;
 ))]
 pub(super) struct WatchArgs {
     /// Show only this namespace
-    #[arg(short, long, value_name = "NAME")]
+    #[arg(short, long, value_name = "NAME", value_parser = namespace::parse_one)]
     namespace: Option<String>,
     /// Show only records that affect this key
     #[arg(short, long, value_name = "KEY", group = "keys")]
@@ -64,17 +66,17 @@ pub(super) struct WatchArgs {
 }
 
 pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
-    let mut query = Vec::new();
-    query.extend(args.namespace.clone().map(|namespace| ("namespace", namespace)));
-    query.extend(args.key.clone().map(|key| ("key", key)));
-    query.extend(args.prefix.clone().map(|prefix| ("prefix", prefix)));
-    query.extend(args.pattern.clone().map(|pattern| ("pattern", pattern)));
-    query.extend(args.topic.clone().map(|topic| ("topic", topic)));
+    let target = Target::new("/v1/watch")
+        .param("namespace", args.namespace.as_deref())
+        .key("key", args.key.as_deref())?
+        .key("prefix", args.prefix.as_deref())?
+        .param("pattern", args.pattern.as_deref())
+        .param("topic", args.topic.as_deref());
     let client = Client::streaming(&args.client, args.timeout.timeout)?;
     // As a browser does: an address has no room for the cursor of a large mesh.
     let headers: Vec<_> =
         args.after.iter().map(|cursor| ("last-event-id", cursor.to_string())).collect();
-    let body = client.stream("/v1/watch", &query, &headers)?;
+    let body = client.stream(target.as_str(), &headers)?;
     let mut applied = 0;
     for line in BufReader::new(body.into_reader()).lines() {
         if args.count.is_some_and(|count| applied >= count) {
@@ -91,7 +93,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
             Format::Table => sentence(&parsed),
         };
         if let Some(shown) = shown
-            && output::put(format!("{shown}\n"))? == Reader::Gone
+            && output::put_as(args.client.output, &format!("{shown}\n"))? == Reader::Gone
         {
             return Ok(ExitCode::SUCCESS);
         }
@@ -104,7 +106,10 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
                 return Err(Failure::new(AGENT, message));
             }
             // The agent has subscribed before it says hello.
-            WatchLine::Hello { peer, .. } => eprintln!("watching {}", printable(&peer)),
+            WatchLine::Hello { peer, .. } => {
+                output::diagnostic(&format!("watching {}", printable(&peer)));
+                args.warnings().for_each(|warning| output::warn(&warning));
+            }
             _ if args.count.is_some_and(|count| applied >= count) => {
                 return Ok(ExitCode::SUCCESS);
             }
@@ -115,6 +120,20 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
 }
 
 impl WatchArgs {
+    /// Describes the ways in which the filters may not do what the user expects.
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        let flag = self.prefix.as_ref().map(|_| "--prefix");
+        let hashes = flag.or_else(|| self.pattern.as_ref().map(|_| "--pattern")).map(|flag| {
+            format!(
+                "{flag} cannot filter invalidations that carry only a key hash, so all of those \
+                 are shown; use --key, or enable `full_keys` on the caches that publish them"
+            )
+        });
+        let key = hints::wildcard("--key", &self.key, hints::USE_PATTERN);
+        let prefix = hints::wildcard("--prefix", &self.prefix, hints::OMIT_WILDCARD);
+        [hashes, key, prefix].into_iter().flatten()
+    }
+
     /// The stream has ended too early.
     fn gone(&self, applied: u64, why: &str) -> Failure {
         let seen = match self.count {

@@ -1,10 +1,13 @@
 //! Error responses: a status code and the JSON body `{"error": "..."}`.
 
+use std::borrow::Cow;
+
 use axum::Json;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
+use super::limits::MESSAGE_BYTES_MAX;
 use super::types::ErrorBody;
 
 /// Why a request got no answer.
@@ -30,6 +33,10 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
+    pub(super) const fn status(&self) -> StatusCode {
+        self.status
+    }
+
     /// How many of the request's keys had been published when it failed.
     pub(super) fn after_publishing(mut self, published: usize) -> Self {
         self.published = Some(published);
@@ -52,7 +59,20 @@ impl From<JsonRejection> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let body = ErrorBody { error: self.message, published: self.published };
+        let body =
+            ErrorBody { error: abridge(&self.message).into_owned(), published: self.published };
         (self.status, Json(body)).into_response()
     }
+}
+
+/// Removes the middle of a long message, keeping the cause at its start and the remedy at its end.
+pub(crate) fn abridge(message: &str) -> Cow<'_, str> {
+    const KEPT_BYTES: usize = MESSAGE_BYTES_MAX / 5;
+    if message.len() <= MESSAGE_BYTES_MAX {
+        return message.into();
+    }
+    let is_boundary = |at: &usize| message.is_char_boundary(*at);
+    let start = &message[..(0..=KEPT_BYTES).rfind(is_boundary).unwrap_or_default()];
+    let end = &message[(message.len() - KEPT_BYTES..).find(is_boundary).unwrap_or_default()..];
+    format!("{start} [...] {end}").into()
 }

@@ -2,8 +2,8 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::extract::rejection::JsonRejection;
 
+use super::body::JsonBody;
 use super::error::ApiError;
 use super::limits::LOOP_TIMEOUT;
 use super::router::Admin;
@@ -11,9 +11,8 @@ use super::types::{ForgetAnswer, ForgetRequest, SCHEMA, Unforgotten};
 
 pub(super) async fn forget(
     State(admin): State<Admin>,
-    request: Result<Json<ForgetRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<ForgetRequest>,
 ) -> Result<Json<ForgetAnswer>, ApiError> {
-    let Json(request) = request?;
     let forgotten = tokio::time::timeout(LOOP_TIMEOUT, admin.mesh.forget(&request.peer))
         .await
         .map_err(|_| {

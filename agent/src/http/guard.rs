@@ -1,4 +1,4 @@
-//! Middleware that validates and authorises every request before it is routed.
+//! Middleware that validates and authorises a request before it reaches its handler.
 //!
 //! **Browser attacks.** A web page can make an operator's browser send requests to `127.0.0.1`. To
 //! prevent DNS rebinding, `Host` must be an IP address or `localhost`. To prevent cross-site
@@ -7,24 +7,26 @@
 //!
 //! **Authorisation.** Requests that change keys, members or caches, or that reveal application
 //! keys, always need the bearer token or a trusted local user ([`super::listen`]). If no token is
-//! configured, any client can read the peer's state. Health checks are always public.
+//! configured, any client can read the peer's state. Health checks are always public, and so is
+//! the fact that a path does not exist.
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
+use super::body::discard;
 use super::error::ApiError;
 use super::hex::from_hex;
-use super::limits::{
-    KNOWN_REQUESTS_MAX, REFUSED_BODY_BYTES_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX, WAIT_TIMEOUT_MAX,
-};
+use super::limits::{KNOWN_REQUESTS_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX};
 use super::serve::{Busy, Connection};
 use super::token::BearerToken;
 
@@ -47,6 +49,17 @@ pub(super) struct Known {
     _permit: OwnedSemaphorePermit,
 }
 
+/// Extends the timeout of one request. A handler sets it once it knows that the request waits for
+/// other regions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExtraTime(Arc<OnceLock<Duration>>);
+
+impl ExtraTime {
+    pub(super) fn allow(&self, extra: Duration) {
+        self.0.get_or_init(|| extra);
+    }
+}
+
 impl Guard {
     pub(super) fn new(token: Option<BearerToken>) -> Arc<Self> {
         Arc::new(Self { token, known: Arc::new(Semaphore::new(KNOWN_REQUESTS_MAX)) })
@@ -57,10 +70,7 @@ impl Guard {
         let known = match check(&request).and_then(|()| self.admit(&request)) {
             Ok(known) => known.map(Arc::new),
             Err(error) => {
-                // A client that is still sending would find a broken connection, and not the answer.
-                let rest = to_bytes(request.into_body(), REFUSED_BODY_BYTES_MAX);
-                // Whatever came of it, the answer is the same.
-                let _ = tokio::time::timeout(REQUEST_TIMEOUT, rest).await;
+                discard(request.into_body()).await;
                 return error.into_response();
             }
         };
@@ -68,16 +78,17 @@ impl Guard {
             // For an answer that goes on after it has begun.
             request.extensions_mut().insert(Arc::clone(known));
         }
-        let may_wait = matches!(request.uri().path(), "/v1/invalidate" | "/v1/operations");
-        let time = if may_wait { REQUEST_TIMEOUT + WAIT_TIMEOUT_MAX } else { REQUEST_TIMEOUT };
-        match tokio::time::timeout(time, next.run(request)).await {
-            Ok(response) => response,
-            Err(_) => ApiError::new(
-                StatusCode::REQUEST_TIMEOUT,
-                format!("the request timed out after {time:?}"),
-            )
-            .into_response(),
+        let extra = ExtraTime::default();
+        request.extensions_mut().insert(extra.clone());
+        let mut response = pin!(next.run(request));
+        if let Ok(response) = timeout(REQUEST_TIMEOUT, &mut response).await {
+            return response;
         }
+        let extra = extra.0.get().copied().unwrap_or_default();
+        timeout(extra, response).await.unwrap_or_else(|_| {
+            let message = format!("the request timed out after {:?}", REQUEST_TIMEOUT + extra);
+            ApiError::new(StatusCode::REQUEST_TIMEOUT, message).into_response()
+        })
     }
 
     /// Lets in who has shown a secret, and others where none is needed.
@@ -115,10 +126,22 @@ impl Guard {
     }
 }
 
+/// Responds to an unknown path. This needs no token, so a misconfigured probe sees the real cause.
+pub(super) async fn not_found(request: Request) -> ApiError {
+    let message = "no such path; the health checks are /livez and /readyz, metrics are at /metrics, \
+                   and the API is under /v1/";
+    let error = check(&request).err();
+    discard(request.into_body()).await;
+    error.unwrap_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))
+}
+
 fn check(request: &Request) -> Result<(), ApiError> {
     let uri_bytes = request.uri().path_and_query().map_or(0, |uri| uri.as_str().len());
     if uri_bytes > URI_BYTES_MAX {
-        let message = format!("the URL is too long: {uri_bytes} bytes, at most {URI_BYTES_MAX}");
+        let message = format!(
+            "the URL is too long: {uri_bytes} bytes, at most {URI_BYTES_MAX}; pass long keys in \
+             key_hex"
+        );
         return Err(ApiError::new(StatusCode::URI_TOO_LONG, message));
     }
     // Further on, whatever is no text would be replaced by other characters without a word.

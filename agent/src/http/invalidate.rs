@@ -6,27 +6,30 @@
 
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
+use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 use weft::{AckError, Acked, Invalidate, OperationError, PublishError};
 use weft_proto::id::Namespace;
 
+use super::body::JsonBody;
 use super::error::ApiError;
+use super::guard::ExtraTime;
 use super::hex::from_hex;
 use super::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
 use super::operations::{admit, answer, as_asked};
 use super::regions::{check_targets, regions};
+use super::replicas::find_replica;
 use super::router::Admin;
 use super::types::{AcksAnswer, AcksStatus, InvalidateAnswer, InvalidateRequest, SCHEMA};
 
 pub(super) async fn invalidate(
     State(admin): State<Admin>,
-    request: Result<Json<InvalidateRequest>, JsonRejection>,
+    Extension(extra_time): Extension<ExtraTime>,
+    JsonBody(request): JsonBody<InvalidateRequest>,
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
-    let Json(request) = request?;
     Namespace::new(&request.namespace).map_err(|error| ApiError::bad_request(error.to_string()))?;
     let (mesh, namespace) = (&admin.mesh, &request.namespace);
     if admin.held.has(namespace) {
@@ -46,7 +49,7 @@ pub(super) async fn invalidate(
             ));
         }
         let all = || mesh.invalidate_all(namespace).cancel_on_drop();
-        return wait(&admin, &request, all(), publish(&request, vec![all()])).await;
+        return wait(&admin, &request, &extra_time, all(), publish(&request, vec![all()])).await;
     }
     if count == 0 {
         return Err(ApiError::bad_request(
@@ -79,7 +82,7 @@ pub(super) async fn invalidate(
     // A rejected request must publish nothing, and a 503 must count exactly what was published.
     let all =
         keys.chain(tags).chain(prefixes).chain(patterns).map(Invalidate::cancel_on_drop).collect();
-    wait(&admin, &request, whole.cancel_on_drop(), publish(&request, all)).await
+    wait(&admin, &request, &extra_time, whole.cancel_on_drop(), publish(&request, all)).await
 }
 
 /// Refuses what names other regions, and would not get there.
@@ -100,15 +103,36 @@ async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(),
     check_targets(admin, named).await
 }
 
-/// Publishes, and waits for other regions if that is asked. `whole` is not published: it goes where any part of the request does.
+/// Describes the ways in which a valid request probably misses the entries that it is meant for.
+fn warnings(admin: &Admin, namespace: &str) -> Vec<String> {
+    let replicated = find_replica(&admin.mesh, namespace).map(|peer| {
+        format!(
+            "peer {peer} replicates {namespace:?}, and an invalidation does not remove replicated \
+             values; use `weft delete` at an agent that replicates the namespace"
+        )
+    });
+    let list = namespace
+        .contains(',')
+        .then(|| format!("{namespace:?} was treated as one namespace whose name contains a comma"));
+    replicated.into_iter().chain(list).collect()
+}
+
+/// Publishes, and then waits for other regions if the request asks for that.
+///
+/// `whole` is never published. It reaches the same regions as the request, and determines which
+/// ones to wait for.
 async fn wait<K: AsRef<[u8]> + Send>(
     admin: &Admin,
     request: &InvalidateRequest,
+    extra_time: &ExtraTime,
     whole: Invalidate<'_, K>,
     publishes: impl Future<Output = Result<InvalidateAnswer, ApiError>>,
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
-    let Some(asked) = &request.wait else { return publishes.await.map(Json) };
-    let (_place, regions) = (admit(admin, asked).await?, regions(admin).await?);
+    let warnings = warnings(admin, &request.namespace);
+    let Some(asked) = &request.wait else {
+        return Ok(Json(InvalidateAnswer { warnings, ..publishes.await? }));
+    };
+    let (_place, regions) = (admit(admin, asked, extra_time).await?, regions(admin).await?);
     let awaited = as_asked(said(request, whole).wait(regions, asked.stage), asked).check()?;
     let awaited = Vec::from_iter(awaited);
     check_targets(admin, &awaited).await?;
@@ -116,7 +140,7 @@ async fn wait<K: AsRef<[u8]> + Send>(
     let wait = as_asked(regions.wait(asked.stage), asked).namespace(&request.namespace);
     let operation = answer(wait.in_regions(awaited)).await;
     let operation = Some(operation.map_err(|error| error.after_publishing(done.published))?);
-    Ok(Json(InvalidateAnswer { operation, ..done }))
+    Ok(Json(InvalidateAnswer { operation, warnings, ..done }))
 }
 
 /// One after another, if none of them is refused for what it says. What is to be waited for is waited for
@@ -158,7 +182,7 @@ async fn publish<K: AsRef<[u8]> + Send>(
             }
         }),
     };
-    Ok(InvalidateAnswer { schema: SCHEMA, published, acks, operation: None })
+    Ok(InvalidateAnswer { acks, ..InvalidateAnswer::new(published) })
 }
 
 /// With all that the request says besides what goes.

@@ -5,12 +5,12 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use weft::{Key, KeysError};
 use weft_proto::key::KeyId;
 use zeroize::Zeroizing;
 
+use super::body::JsonBody;
 use super::error::ApiError;
 use super::router::Admin;
 use super::types::{AddKeyRequest, KeyIdRequest, KeysDocument};
@@ -24,12 +24,15 @@ pub(super) async fn list(State(admin): State<Admin>) -> Json<KeysDocument> {
 /// `POST /v1/keys/add`.
 pub(super) async fn add(
     State(admin): State<Admin>,
-    request: Result<Json<AddKeyRequest>, JsonRejection>,
+    request: Result<JsonBody<AddKeyRequest>, ApiError>,
 ) -> Result<Json<KeysDocument>, ApiError> {
-    // What the reader says of a body it can't read may quote it: a key must not come back.
-    let Json(request) = request.map_err(|error| match error {
-        JsonRejection::MissingJsonContentType(_) => error.into(),
-        _ => ApiError::new(error.status(), "the body must be {\"key\": \"64 hexadecimal digits\"}"),
+    // A parse error can quote the body, and a response must never contain a key.
+    let JsonBody(request) = request.map_err(|error| match error.status() {
+        StatusCode::UNSUPPORTED_MEDIA_TYPE | StatusCode::PAYLOAD_TOO_LARGE => error,
+        status => ApiError::new(
+            status,
+            "the body must be {\"key\": \"64 hexadecimal digits\"}, encoded as UTF-8",
+        ),
     })?;
     let key: Key = Zeroizing::new(request.key)
         .parse()
@@ -43,9 +46,9 @@ pub(super) async fn add(
 /// `POST /v1/keys/use`.
 pub(super) async fn use_key(
     State(admin): State<Admin>,
-    request: Result<Json<KeyIdRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<KeyIdRequest>,
 ) -> Result<Json<KeysDocument>, ApiError> {
-    let id = id_of(request)?;
+    let id = id_of(&request)?;
     done(admin.mesh.use_key(id).await)?;
     tracing::info!(key = %id, "changed the key that encrypts outgoing packets");
     Ok(list(State(admin)).await)
@@ -54,16 +57,15 @@ pub(super) async fn use_key(
 /// `POST /v1/keys/drop`.
 pub(super) async fn drop_key(
     State(admin): State<Admin>,
-    request: Result<Json<KeyIdRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<KeyIdRequest>,
 ) -> Result<Json<KeysDocument>, ApiError> {
-    let id = id_of(request)?;
+    let id = id_of(&request)?;
     done(admin.mesh.drop_key(id).await)?;
     tracing::info!(key = %id, "removed a key from the keyring");
     Ok(list(State(admin)).await)
 }
 
-fn id_of(request: Result<Json<KeyIdRequest>, JsonRejection>) -> Result<KeyId, ApiError> {
-    let Json(request) = request?;
+fn id_of(request: &KeyIdRequest) -> Result<KeyId, ApiError> {
     request.id.parse().map_err(|error| ApiError::bad_request(format!("{error}")))
 }
 

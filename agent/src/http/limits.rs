@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weft_proto::limits::KEY_BYTES_MAX;
+use weft_proto::wire::value::{VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 
 /// Connections served at once; for one more, the one that was served longest ago is closed.
 /// Operators' tools open a few, and each costs tens of kilobytes.
@@ -21,31 +22,37 @@ const _: () = assert!(WATCHES_MAX < KNOWN_REQUESTS_MAX);
 pub(super) const WAITS_MAX: usize = 48;
 const _: () = assert!(WAITS_MAX + WATCHES_MAX < KNOWN_REQUESTS_MAX);
 
-/// They have this long beside [`REQUEST_TIMEOUT`]; who needs more asks again.
+/// The longest wait for other regions, in addition to [`REQUEST_TIMEOUT`]. Clients that need longer
+/// repeat the request.
 pub(super) const WAIT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// Request line and headers together: the longest address and as much again.
-pub(super) const HEAD_BYTES_MAX: usize = 56 * 1024;
-const _: () = assert!(HEAD_BYTES_MAX >= 2 * URI_BYTES_MAX);
+/// Request line and headers together: the longest URI and cursor, and room for ordinary headers.
+pub(crate) const HEAD_BYTES_MAX: usize = 96 * 1024;
+const _: () = assert!(HEAD_BYTES_MAX >= URI_BYTES_MAX + CURSOR_BYTES_MAX + 4 * 1024);
 
-/// What a connection reads ahead; has to hold the head.
-pub(super) const READ_BUFFER_BYTES_MAX: usize = 64 * 1024;
+/// A connection's read buffer, which grows on demand and must hold the request head.
+pub(super) const READ_BUFFER_BYTES_MAX: usize = 104 * 1024;
 const _: () = assert!(READ_BUFFER_BYTES_MAX > HEAD_BYTES_MAX);
 
-/// Path and query. A watch may filter by a key, which is percent-encoded here.
-pub(super) const URI_BYTES_MAX: usize = 28 * 1024;
+/// Path and query: the longest key in hexadecimal, and the other parameters. The `http` crate
+/// limits a whole URL, including its host, to 65,534 bytes.
+pub(crate) const URI_BYTES_MAX: usize = 65_200;
+const _: () = assert!(URI_BYTES_MAX >= 2 * VALUE_KEY_BYTES_MAX + 1024);
 
 /// Headers in a request; browsers send about 20.
 pub(super) const HEADERS_MAX: usize = 64;
 
-/// Body of `POST /v1/invalidate`: a key of the greatest length fits even when each of its bytes
-/// is escaped as `\u00XX`.
-pub(crate) const INVALIDATE_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
-const _: () = assert!(INVALIDATE_BODY_BYTES_MAX > 6 * KEY_BYTES_MAX + 1024);
+/// A request body. The longest key fits even if every byte is escaped as `\u00XX`, and so does the
+/// largest value in hexadecimal.
+pub(crate) const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
+const _: () = assert!(BODY_BYTES_MAX > 6 * KEY_BYTES_MAX + 2 * VALUE_BYTES_MAX + 1024);
 
-/// What is read of the body of a request that is refused for its head: most bodies are shorter, and
-/// strangers can't have more memory than this each.
-pub(super) const REFUSED_BODY_BYTES_MAX: usize = 16 * 1024;
+/// The part of a rejected body that is read, without being stored, so that the client receives the
+/// error. Covers bodies that exceed the limit by mistake; a larger one closes the connection.
+pub(super) const DISCARDED_BYTES_MAX: u64 = 4 * BODY_BYTES_MAX as u64;
+
+/// Longer error messages are abridged, because they can quote the request.
+pub(super) const MESSAGE_BYTES_MAX: usize = 2 * 1024;
 
 /// Keys in one request; the client splits longer lists.
 pub(crate) const INVALIDATE_KEYS_MAX: usize = 10_000;

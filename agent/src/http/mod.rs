@@ -14,11 +14,12 @@
 //! | `GET /metrics`, `/livez`, `/readyz` | Prometheus metrics and health checks |
 //!
 //! `docs/reference/http-api.md` is the full reference. The JSON schema has its own structs
-//! ([`types`]), so library types can change without breaking scripts. Every request first passes
+//! ([`types`]), so library types can change without breaking scripts. Every routed request first passes
 //! [`guard`], which rejects cross-origin requests and checks authorisation. Changes need the bearer
 //! token or a trusted local user ([`listen`]). All sizes and waits are bounded ([`limits`]).
 //! Handlers use a [`Mesh`](weft::Mesh) handle and never access the event loop directly.
 
+mod body;
 mod error;
 mod forget;
 mod guard;
@@ -32,9 +33,11 @@ mod listen;
 mod metrics;
 mod namespaces;
 mod operations;
+mod params;
 mod read;
 mod records;
 mod regions;
+mod replicas;
 mod router;
 mod serve;
 mod stream;
@@ -48,15 +51,19 @@ pub(crate) mod watch_line;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::error::abridge;
 pub(crate) use self::hex::{from_hex, to_hex};
 #[cfg(feature = "cli")]
 pub(crate) use self::hostile::any_request;
 pub(crate) use self::limits::{
-    ACK_TIMEOUT_MAX, INVALIDATE_BODY_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_EVERY,
+    ACK_TIMEOUT_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_EVERY,
+    URI_BYTES_MAX,
 };
 pub(crate) use self::listen::{Listeners, socket_name};
 pub(crate) use self::namespaces::Namespaces;
+pub(crate) use self::params::check_key_length;
 pub(crate) use self::records::{LeaseRequest, MessageRequest};
+pub(crate) use self::replicas::announce_replicas;
 pub(crate) use self::router::{Admin, router};
 pub(crate) use self::serve::serve;
 pub(crate) use self::token::BearerToken;

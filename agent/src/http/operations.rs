@@ -5,14 +5,16 @@
 
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
+use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::sync::SemaphorePermit;
 use weft::{ConsistencyToken, HealthRules, OperationError, Wait};
 
+use super::body::JsonBody;
 use super::error::ApiError;
+use super::guard::ExtraTime;
 use super::limits::{WAIT_TIMEOUT_MAX, WAITS_MAX};
 use super::regions::{check_targets, regions};
 use super::router::Admin;
@@ -29,18 +31,21 @@ impl From<OperationError> for ApiError {
     }
 }
 
-/// A place among the requests that wait, if what is asked can be waited for.
+/// Validates a wait for other regions, reserves a slot for it and extends the request's timeout.
 pub(super) async fn admit<'a>(
     admin: &'a Admin,
     asked: &WaitRequest,
+    extra_time: &ExtraTime,
 ) -> Result<SemaphorePermit<'a>, ApiError> {
-    if asked.timeout_ms.is_some_and(|ms| Duration::from_millis(ms) > WAIT_TIMEOUT_MAX) {
+    let timeout = asked.timeout_ms.map_or(WAIT_TIMEOUT_MAX, Duration::from_millis);
+    if timeout > WAIT_TIMEOUT_MAX {
         let most = WAIT_TIMEOUT_MAX.as_secs();
         return Err(ApiError::bad_request(format!(
             "the timeout for other regions is too long: at most {most} s"
         )));
     }
     check_targets(admin, &asked.regions).await?;
+    extra_time.allow(timeout);
     let full = |_| {
         ApiError::unavailable(format!(
             "too many requests are waiting for other regions (limit {WAITS_MAX}); retry later"
@@ -72,9 +77,10 @@ pub(super) async fn answer(wait: Wait<'_>) -> Result<OperationAnswer, ApiError> 
 
 pub(super) async fn follow(
     State(admin): State<Admin>,
-    request: Result<Json<OperationRequest>, JsonRejection>,
+    Extension(extra_time): Extension<ExtraTime>,
+    JsonBody(request): JsonBody<OperationRequest>,
 ) -> Result<Json<OperationAnswer>, ApiError> {
-    let Json(OperationRequest { id, wait }) = request?;
+    let OperationRequest { id, wait } = request;
     let regions = regions(&admin).await?;
     let id: ConsistencyToken = match id {
         Some(id) => id.parse().map_err(|_| {
@@ -85,7 +91,7 @@ pub(super) async fn follow(
     let Some(asked) = wait else {
         return Ok(Json(OperationAnswer::new(regions.status(&id).await?, None)));
     };
-    let _place = admit(&admin, &asked).await?;
+    let _place = admit(&admin, &asked, &extra_time).await?;
     answer(as_asked(regions.wait_for(&id, asked.stage), &asked)).await.map(Json)
 }
 

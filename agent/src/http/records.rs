@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::extract::rejection::JsonRejection;
 use serde::{Deserialize, Serialize};
 use weft::PublishError;
 
+use super::body::JsonBody;
 use super::error::ApiError;
-use super::hex::from_hex;
 use super::limits::PUBLISH_TIMEOUT;
+use super::params;
 use super::router::Admin;
-use super::types::{InvalidateAnswer, SCHEMA};
+use super::types::InvalidateAnswer;
 
 /// `POST /v1/lease`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,9 +41,9 @@ pub(crate) struct MessageRequest {
 
 pub(super) async fn lease(
     State(admin): State<Admin>,
-    request: Result<Json<LeaseRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<LeaseRequest>,
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
-    let Json(LeaseRequest { namespace, name, lifetime_ms }) = request?;
+    let LeaseRequest { namespace, name, lifetime_ms } = request;
     let lease = admin.mesh.lease(&namespace, &name);
     let call = match lifetime_ms {
         0 => lease.revoke(),
@@ -54,20 +54,10 @@ pub(super) async fn lease(
 
 pub(super) async fn publish(
     State(admin): State<Admin>,
-    request: Result<Json<MessageRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<MessageRequest>,
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
-    let Json(MessageRequest { namespace, key, message, message_hex }) = request?;
-    let message = match (message, message_hex) {
-        (Some(text), None) => text.into_bytes(),
-        (None, Some(digits)) => from_hex(&digits).ok_or_else(|| {
-            ApiError::bad_request("message_hex must contain pairs of hexadecimal digits")
-        })?,
-        _ => {
-            return Err(ApiError::bad_request(
-                "exactly one of message and message_hex is required",
-            ));
-        }
-    };
+    let MessageRequest { namespace, key, message, message_hex } = request;
+    let message = params::bytes("message", message, message_hex)?;
     published(admin.mesh.publish(&namespace, key, message)).await
 }
 
@@ -77,9 +67,7 @@ async fn published(
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
     let done = tokio::time::timeout(PUBLISH_TIMEOUT, call.into_future()).await;
     match done.unwrap_or(Err(PublishError::Backpressure)) {
-        Ok(()) => {
-            Ok(Json(InvalidateAnswer { schema: SCHEMA, published: 1, acks: None, operation: None }))
-        }
+        Ok(()) => Ok(Json(InvalidateAnswer::new(1))),
         Err(
             error @ (PublishError::Backpressure
             | PublishError::Closed

@@ -5,14 +5,16 @@
 //! regions receive changes to a key.
 
 use axum::Json;
-use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use serde::Deserialize;
 use tokio::time::timeout;
 use weft::{Regions, Scope};
 
+use super::body::JsonBody;
 use super::error::ApiError;
 use super::limits::{ACK_TIMEOUT_MAX, LOOP_TIMEOUT};
+use super::params;
 use super::router::Admin;
 use super::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHEMA, WhyAnswer};
 
@@ -70,9 +72,9 @@ pub(super) async fn check_targets(admin: &Admin, targets: &[String]) -> Result<(
 
 pub(super) async fn pause(
     State(admin): State<Admin>,
-    request: Result<Json<PauseRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<PauseRequest>,
 ) -> Result<Json<RegionsDocument>, ApiError> {
-    let Json(PauseRequest { region, paused }) = request?;
+    let PauseRequest { region, paused } = request;
     let regions = regions(&admin).await?;
     linked(regions, &region)?;
     let said = timeout(LOOP_TIMEOUT, regions.pause(&region, paused)).await;
@@ -87,9 +89,9 @@ pub(super) async fn pause(
 
 pub(super) async fn resync(
     State(admin): State<Admin>,
-    request: Result<Json<ResyncRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<ResyncRequest>,
 ) -> Result<Json<RegionsDocument>, ApiError> {
-    let Json(ResyncRequest { region }) = request?;
+    let ResyncRequest { region } = request;
     let regions = regions(&admin).await?;
     linked(regions, &region)?;
     let cut = |_| {
@@ -105,15 +107,17 @@ pub(super) async fn resync(
 #[serde(deny_unknown_fields)]
 pub(super) struct WhyQuery {
     namespace: String,
-    key: String,
+    key: Option<String>,
+    key_hex: Option<String>,
 }
 
 pub(super) async fn why(
     State(admin): State<Admin>,
     query: Result<Query<WhyQuery>, QueryRejection>,
 ) -> Result<Json<WhyAnswer>, ApiError> {
-    let Query(WhyQuery { namespace, key }) =
+    let Query(WhyQuery { namespace, key, key_hex }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let key = params::key("key", key, key_hex)?;
     let Json(RegionsDocument { carried, mut regions, .. }) =
         list_of(regions(&admin).await?).await?;
     let (is_carried, scope) = (carried.contains(&namespace), admin.mesh.scope_of(&namespace, key));

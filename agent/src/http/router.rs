@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
 use axum::middleware::from_fn;
@@ -12,9 +13,10 @@ use axum::routing::{get, post};
 use tokio::sync::{OnceCell, Semaphore};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
+use super::body::discard;
 use super::error::ApiError;
-use super::guard::Guard;
-use super::limits::{INVALIDATE_BODY_BYTES_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
+use super::guard::{Guard, not_found};
+use super::limits::{LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::namespaces::Namespaces;
 use super::token::BearerToken;
 use super::types::Gate;
@@ -28,6 +30,8 @@ pub(crate) struct Admin {
     pub(super) watches: Arc<Semaphore>,
     pub(super) waits: Arc<Semaphore>,
     pub(super) held: Namespaces,
+    /// Whether a service embeds this interface, as opposed to an agent.
+    pub(super) is_embedded: bool,
     gateway: Arc<OnceLock<Gateway>>,
     regions: Arc<OnceCell<Regions>>,
     guard: Arc<Guard>,
@@ -38,7 +42,14 @@ impl Admin {
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
         let (gateway, regions) = (Arc::default(), Arc::default());
         let waits = Arc::new(Semaphore::new(WAITS_MAX));
-        Self { mesh, watches, waits, held, gateway, regions, guard: Guard::new(token) }
+        let guard = Guard::new(token);
+        Self { mesh, watches, waits, held, is_embedded: false, gateway, regions, guard }
+    }
+
+    /// Marks the interface as embedded in a service, which serves no replicated values.
+    pub(crate) const fn embedded(mut self) -> Self {
+        self.is_embedded = true;
+        self
     }
 
     /// Shows the peer's gateway too, and keeps it.
@@ -121,11 +132,13 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/metrics", get(metrics::metrics))
         .route("/livez", get(read::livez))
         .route("/readyz", get(read::readyz))
-        .fallback(async || ApiError::new(StatusCode::NOT_FOUND, "no such path"))
-        .method_not_allowed_fallback(async || {
+        .method_not_allowed_fallback(async |body: Body| {
+            discard(body).await;
             ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed for this path")
         })
-        .layer(DefaultBodyLimit::max(INVALIDATE_BODY_BYTES_MAX))
-        .layer(from_fn(move |request, next| Arc::clone(&guard).pass(request, next)))
+        // `JsonBody` enforces the limit before it decodes the body.
+        .route_layer(DefaultBodyLimit::disable())
+        .route_layer(from_fn(move |request, next| Arc::clone(&guard).pass(request, next)))
+        .fallback(not_found)
         .with_state(admin)
 }

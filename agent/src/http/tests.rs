@@ -1,5 +1,6 @@
 //! Tests of responses, errors and limits over real connections.
 
+mod bodies;
 mod failed;
 mod released;
 mod strangers;
@@ -306,10 +307,8 @@ fn sizes_are_limited() {
     assert_eq!(server.request("GET /livez", &header, "").0, 431);
     let many: String = (0..100).map(|i| format!("X-{i}: 1\r\n")).collect();
     assert_eq!(server.request("GET /livez", &many, "").0, 431);
-    let body = json!({"namespace": "n", "keys": ["x".repeat(INVALIDATE_BODY_BYTES_MAX)]});
-    let (code, _) = server.invalidate(&body);
-    // The answer can be lost when the connection is closed on a client that is still sending.
-    assert!(code == 413 || code == 0, "{code}");
+    let body = json!({"namespace": "n", "keys": ["x".repeat(BODY_BYTES_MAX)]});
+    assert_eq!(server.invalidate(&body).0, 413);
 }
 
 #[test]

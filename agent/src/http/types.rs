@@ -230,6 +230,15 @@ pub(crate) struct InvalidateAnswer {
     /// Where other regions were waited for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) operation: Option<OperationAnswer>,
+    /// Reasons why the request may not have had the intended effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+}
+
+impl InvalidateAnswer {
+    pub(crate) const fn new(published: usize) -> Self {
+        Self { schema: SCHEMA, published, acks: None, operation: None, warnings: Vec::new() }
+    }
 }
 
 /// The answer to `GET /v1/values`.

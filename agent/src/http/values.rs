@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
@@ -15,12 +15,16 @@ use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
+use weft::text::excerpt;
 use weft::{PublishError, ReplicatedError, ReplicatedWrite};
 
+use super::body::JsonBody;
 use super::error::ApiError;
 use super::guard::Known;
-use super::hex::{from_hex, to_hex};
+use super::hex::to_hex;
 use super::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
+use super::params;
+use super::replicas::find_replica;
 use super::router::Admin;
 use super::stream::{ChunkBody, Chunks};
 use super::types::{DeleteRequest, SCHEMA, SetRequest, ValueAnswer, ValueLine, WrittenAnswer};
@@ -32,10 +36,15 @@ fn refusal(error: &ReplicatedError) -> ApiError {
     match error {
         ReplicatedError::TooLong { .. }
         | ReplicatedError::KeyLength { .. }
-        | ReplicatedError::Ttl { .. }
         | ReplicatedError::Publish(
             PublishError::TagLength { .. } | PublishError::TooManyTags { .. },
         ) => ApiError::bad_request(error.to_string()),
+        ReplicatedError::Ttl { max, .. } => ApiError::bad_request(format!(
+            "the time to live is too long: at most {} days ({} ms); omit it to keep the value \
+             until it is deleted",
+            max.as_secs() / (24 * 60 * 60),
+            max.as_millis()
+        )),
         ReplicatedError::Full { .. } => {
             ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
         }
@@ -43,17 +52,26 @@ fn refusal(error: &ReplicatedError) -> ApiError {
     }
 }
 
-/// A text, or bytes as digits.
-fn bytes(what: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8>, ApiError> {
-    match (text, hex) {
-        (Some(text), None) => Ok(text.into_bytes()),
-        (None, Some(hex)) => from_hex(&hex).ok_or_else(|| {
-            ApiError::bad_request(format!("{what}_hex must contain pairs of hexadecimal digits"))
-        }),
-        _ => {
-            Err(ApiError::bad_request(format!("exactly one of {what} and {what}_hex is required")))
-        }
+/// Fails with 404, and says where to send the request instead, unless `namespace` is served here.
+fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
+    if admin.held.has(namespace) {
+        return Ok(());
     }
+    let name = excerpt(namespace);
+    let message = if admin.is_embedded {
+        format!(
+            "cannot access {name}: this admin interface is embedded in a service, and does not \
+             serve replicated values even if the service replicates them; use the service's own \
+             API, or an agent that replicates the namespace"
+        )
+    } else {
+        let other = find_replica(&admin.mesh, namespace)
+            .map_or_else(String::new, |peer| format!(", or ask peer {peer}, which replicates it"));
+        format!(
+            "this agent does not replicate {name}: start it with --replicated {namespace}{other}"
+        )
+    };
+    Err(ApiError::new(StatusCode::NOT_FOUND, message))
 }
 
 /// As text where it is some, else as digits.
@@ -78,8 +96,9 @@ pub(super) async fn get(
 ) -> Result<Json<ValueAnswer>, ApiError> {
     let Query(GetQuery { namespace, key, key_hex }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    check_served(&admin, &namespace)?;
     let held = admin.held.get(&namespace)?;
-    let found = held.get(bytes("key", key, key_hex)?).map_err(|error| refusal(&error))?;
+    let found = held.get(params::key("key", key, key_hex)?).map_err(|error| refusal(&error))?;
     let is_there = found.is_some();
     let (value, value_hex) = found.map_or((None, None), shown);
     Ok(Json(ValueAnswer { schema: SCHEMA, found: is_there, value, value_hex }))
@@ -87,13 +106,14 @@ pub(super) async fn get(
 
 pub(super) async fn set(
     State(admin): State<Admin>,
-    request: Result<Json<SetRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<SetRequest>,
 ) -> Result<Json<WrittenAnswer>, ApiError> {
-    let Json(request) = request?;
     let SetRequest { namespace, key, key_hex, value, value_hex, ttl_ms, tags, acked, timeout_ms } =
         request;
+    check_served(&admin, &namespace)?;
     let (held, _writes) = admin.held.for_write(&namespace)?;
-    let (key, value) = (bytes("key", key, key_hex)?, bytes("value", value, value_hex)?);
+    let (key, value) =
+        (params::key("key", key, key_hex)?, params::bytes("value", value, value_hex)?);
     let mut write = held.set(key, &value);
     match ttl_ms {
         Some(0) => return Err(ApiError::bad_request("ttl_ms must be at least 1")),
@@ -113,9 +133,10 @@ pub(super) async fn set(
 
 pub(super) async fn delete(
     State(admin): State<Admin>,
-    request: Result<Json<DeleteRequest>, JsonRejection>,
+    JsonBody(request): JsonBody<DeleteRequest>,
 ) -> Result<Json<WrittenAnswer>, ApiError> {
-    let Json(DeleteRequest { namespace, keys, keys_hex, all, tag }) = request?;
+    let DeleteRequest { namespace, keys, keys_hex, all, tag } = request;
+    check_served(&admin, &namespace)?;
     let (held, _writes) = admin.held.for_write(&namespace)?;
     let count = keys.len() + keys_hex.len();
     if usize::from(all) + usize::from(count > 0) + usize::from(tag.is_some()) != 1 {
@@ -127,8 +148,8 @@ pub(super) async fn delete(
         let message = format!("too many keys: {count}, at most {INVALIDATE_KEYS_MAX} per request");
         return Err(ApiError::bad_request(message));
     }
-    let keys = keys.into_iter().map(|key| bytes("key", Some(key), None));
-    let keys = keys.chain(keys_hex.into_iter().map(|key| bytes("key", None, Some(key))));
+    let keys = keys.into_iter().map(|key| params::key("key", Some(key), None));
+    let keys = keys.chain(keys_hex.into_iter().map(|key| params::key("key", None, Some(key))));
     let keys: Vec<Vec<u8>> = keys.collect::<Result<_, _>>()?;
     let deadline = Instant::now() + PUBLISH_TIMEOUT;
     if let Some(tag) = tag {
@@ -158,8 +179,8 @@ fn written(done: Result<Result<(), ReplicatedError>, Elapsed>) -> Result<(), Api
 #[serde(deny_unknown_fields)]
 pub(super) struct DumpQuery {
     namespace: String,
-    #[serde(default)]
-    prefix: String,
+    prefix: Option<String>,
+    prefix_hex: Option<String>,
 }
 
 pub(super) async fn dump(
@@ -167,9 +188,11 @@ pub(super) async fn dump(
     Extension(known): Extension<Arc<Known>>,
     query: Result<Query<DumpQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let Query(DumpQuery { namespace, prefix }) =
+    let Query(DumpQuery { namespace, prefix, prefix_hex }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    check_served(&admin, &namespace)?;
     let held = admin.held.get(&namespace)?.clone();
+    let prefix = params::optional_key("prefix", prefix, prefix_hex)?.unwrap_or_default();
     let body = Body::new(ChunkBody::new(Dump { pages: held.pages(prefix), _known: known }));
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }

@@ -27,10 +27,10 @@ use weft_proto::id::Namespace;
 
 use super::error::ApiError;
 use super::guard::Known;
-use super::hex::from_hex;
 use super::limits::{
     CURSOR_BYTES_MAX, KEEPALIVE_EVERY, SOCKET_MESSAGE_BYTES_MAX, WATCH_CHUNK_BYTES,
 };
+use super::params;
 use super::router::Admin;
 use super::stream::{ChunkBody, Chunks};
 use super::types::SCHEMA;
@@ -46,6 +46,7 @@ pub(super) struct WatchQuery {
     key: Option<String>,
     key_hex: Option<String>,
     prefix: Option<String>,
+    prefix_hex: Option<String>,
     pattern: Option<String>,
     topic: Option<String>,
     after: Option<String>,
@@ -100,18 +101,14 @@ fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiErro
             WatchFilter::namespace(name)
         }
     };
-    filter = match (query.key, query.key_hex, query.prefix, query.pattern) {
-        (None, None, None, None) => filter,
-        (Some(key), None, None, None) => filter.key(key),
-        (None, Some(digits), None, None) => filter.key(
-            from_hex(&digits)
-                .ok_or_else(|| refuse(&"key_hex must contain pairs of hexadecimal digits"))?,
-        ),
-        (None, None, Some(prefix), None) => filter.prefix(prefix),
-        (None, None, None, Some(pattern)) => {
-            filter.pattern(pattern).map_err(|error| refuse(&error))?
-        }
-        _ => return Err(refuse(&"key, key_hex, prefix and pattern are mutually exclusive")),
+    let key = params::optional_key("key", query.key, query.key_hex)?;
+    let prefix = params::optional_key("prefix", query.prefix, query.prefix_hex)?;
+    filter = match (key, prefix, query.pattern) {
+        (None, None, None) => filter,
+        (Some(key), None, None) => filter.key(key),
+        (None, Some(prefix), None) => filter.prefix(prefix),
+        (None, None, Some(pattern)) => filter.pattern(pattern).map_err(|error| refuse(&error))?,
+        _ => return Err(refuse(&"key, prefix and pattern are mutually exclusive")),
     };
     if let Some(topic) = &query.topic {
         filter = filter.topic(topic).map_err(|error| refuse(&error))?;

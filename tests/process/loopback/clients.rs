@@ -14,25 +14,25 @@ use crate::support::{SOON, WEFT, loopback_agent, publish};
 /// The answer is no.
 const NO: i32 = 1;
 /// The command line can't be understood.
-const USAGE: i32 = 2;
+pub(super) const USAGE: i32 = 2;
 /// No agent answers.
 const UNREACHABLE: i32 = 3;
 /// The agent answered with an error.
-const AGENT: i32 = 4;
+pub(super) const AGENT: i32 = 4;
 /// A setting can't be used.
 const CONFIG: i32 = 78;
 
-fn text(bytes: &[u8]) -> String {
+pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// A client of this agent.
-fn ask(agent: &Agent, args: &[&str]) -> Output {
+pub(super) fn ask(agent: &Agent, args: &[&str]) -> Output {
     weft(&[args, &["--agent", &agent.http().to_string()]].concat())
 }
 
 /// Asserts that it ended with `code`, after one line on stderr that has all of `words`.
-fn said(output: &Output, code: i32, words: &[&str]) {
+pub(super) fn said(output: &Output, code: i32, words: &[&str]) {
     let line = text(&output.stderr);
     assert_eq!((output.status.code(), line.lines().count()), (Some(code), 1), "{line}");
     for word in words {
@@ -41,7 +41,7 @@ fn said(output: &Output, code: i32, words: &[&str]) {
 }
 
 /// A watcher that listens.
-fn watch(agent: &Agent, args: &[&str]) -> Child {
+pub(super) fn watch(agent: &Agent, args: &[&str]) -> Child {
     use std::io::Read as _;
     let mut command = Command::new(WEFT);
     command.arg("watch").args(args).args(["--agent", &agent.http().to_string()]);

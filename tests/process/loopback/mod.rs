@@ -5,6 +5,7 @@ mod agent_life;
 mod bad_input;
 mod caches;
 mod clients;
+mod commands;
 mod groups;
 mod held;
 mod held_up;

@@ -88,7 +88,7 @@ pub(super) struct DemoArgs {
     #[arg(long, value_name = "FILE")]
     pub(super) trace: Option<PathBuf>,
     /// Output format of the result
-    #[arg(long, value_enum, default_value_t = Format::Table)]
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub(super) output: Format,
     /// Random seed for key selection
     #[arg(long, default_value_t = 1, value_name = "N")]
@@ -211,6 +211,7 @@ mod tests {
         let args = args.unwrap();
         assert_eq!((args.peers, args.seconds, args.rate, args.keys), (3, 9, 50, 7));
         assert_eq!((args.zipf, args.seed, args.output), (0.0, 4, Format::Json));
+        assert_eq!(parse("-o json").unwrap().output, Format::Json);
         assert_eq!(parse("--trace a.u32.zst").unwrap().trace, Some("a.u32.zst".into()));
     }
 

@@ -52,8 +52,8 @@ fn without_a_token_strangers_see_the_state_and_change_nothing() {
         let way = format!("--abstract-unix-socket weft/{} http://localhost{path}", server.addr);
         assert!(answer.contains("token") && answer.contains(&way), "{path}: {answer}");
     }
-    for path in ["/v1/watch", "/v1/status/", "/nowhere"] {
-        assert_eq!(server.over_tcp(&format!("GET {path}"), "", "").0, 401, "{path}");
+    for (path, code) in [("/v1/watch", 401), ("/v1/status/", 404), ("/v1/invalidate", 401)] {
+        assert_eq!(server.over_tcp(&format!("GET {path}"), "", "").0, code, "{path}");
     }
     assert_eq!(server.get("/v1/keys"), keys);
     assert_eq!(server.get("/v1/status").1["head"], json!(0));
@@ -63,9 +63,10 @@ fn without_a_token_strangers_see_the_state_and_change_nothing() {
 fn with_a_token_only_health_is_told_without_it() {
     let token = "a-token-of-20-characters";
     let server = Server::start_with(Some(BearerToken::new(token).expect("valid")));
-    for path in ["/v1/status", "/v1/members", "/v1/watch", "/v1/keys", "/metrics", "/nowhere"] {
+    for path in ["/v1/status", "/v1/members", "/v1/watch", "/v1/keys", "/metrics"] {
         assert_eq!(server.over_tcp(&format!("GET {path}"), "", "").0, 401, "{path}");
     }
+    assert_eq!(server.over_tcp("GET /nowhere", "", "").0, 404);
     let wrong = "Authorization: Bearer a-token-of-20-characterS\r\n";
     let (code, answer) = server.over_tcp("GET /v1/status", wrong, "");
     assert!(code == 401 && answer.contains("does not match"), "{answer}");

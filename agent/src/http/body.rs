@@ -1,0 +1,67 @@
+//! Request bodies: the size limit, text decoding and JSON parsing.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+
+use axum::Json;
+use axum::body::{Body, Bytes, HttpBody as _};
+use axum::extract::{FromRequest, Request};
+use axum::http::StatusCode;
+use serde::de::DeserializeOwned;
+
+use super::error::ApiError;
+use super::limits::{BODY_BYTES_MAX, DISCARDED_BYTES_MAX, REQUEST_TIMEOUT};
+
+/// Extracts a JSON body in any encoding that [`weft::text::decode`] accepts.
+pub(super) struct JsonBody<T>(pub(super) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let (head, body) = request.into_parts();
+        let text = weft::text::decode(&read(body).await?)
+            .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))?;
+        let Json(value) = Json::from_request(Request::from_parts(head, text.into()), state).await?;
+        Ok(Self(value))
+    }
+}
+
+async fn read(mut body: Body) -> Result<Vec<u8>, ApiError> {
+    let mut bytes = Vec::new();
+    while body.size_hint().lower().saturating_add(bytes.len() as u64) <= BODY_BYTES_MAX as u64 {
+        let Some(chunk) = next_chunk(&mut body).await else { return Ok(bytes) };
+        bytes.extend_from_slice(&chunk.map_err(|error| {
+            ApiError::bad_request(format!("cannot read the request body: {error}"))
+        })?);
+    }
+    drop(bytes);
+    discard(body).await;
+    let message = format!(
+        "the request body exceeds the limit of {BODY_BYTES_MAX} bytes ({} MiB); send fewer keys \
+         per request, or a binary value as value_hex",
+        BODY_BYTES_MAX >> 20
+    );
+    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message))
+}
+
+/// Reads and drops the body of a rejected request.
+///
+/// Most clients send the whole body before they read the response. If the connection closed first,
+/// they would report a broken pipe instead of the error.
+pub(super) async fn discard(mut body: Body) {
+    let drain = async {
+        let mut discarded = 0;
+        while body.size_hint().lower().saturating_add(discarded) <= DISCARDED_BYTES_MAX {
+            let Some(Ok(chunk)) = next_chunk(&mut body).await else { break };
+            discarded += chunk.len() as u64;
+        }
+    };
+    // The response is the same if the client is too slow.
+    let _ = tokio::time::timeout(REQUEST_TIMEOUT, drain).await;
+}
+
+async fn next_chunk(body: &mut Body) -> Option<Result<Bytes, axum::Error>> {
+    let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await?;
+    Some(frame.map(|frame| frame.into_data().unwrap_or_default()))
+}
