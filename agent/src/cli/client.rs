@@ -16,7 +16,7 @@ use ureq::{Agent, Body, RequestBuilder};
 use super::exit::{AGENT, CONFIG, Failure, UNREACHABLE, USAGE};
 use super::local::LocalConnector;
 use super::output::{self, Format, printable};
-use crate::config::{Secret, read_secret};
+use crate::config::{Secret, read_secret, secret_file_name};
 use crate::http::types::{ErrorBody, SCHEMA};
 use crate::http::{BODY_BYTES_MAX, BearerToken, HEAD_BYTES_MAX, KEEPALIVE_EVERY, URI_BYTES_MAX};
 
@@ -277,7 +277,9 @@ fn token(args: &ClientArgs) -> Result<Option<BearerToken>, String> {
     let file = args.token_file.as_ref().filter(|path| !path.as_os_str().is_empty());
     if let Some(path) = file {
         let secret = read_secret(path).and_then(|secret| BearerToken::new(secret.text()));
-        return secret.map(Some).map_err(|problem| format!("{}: {problem}", path.display()));
+        return secret
+            .map(Some)
+            .map_err(|problem| format!("{}: {problem}", secret_file_name(path)));
     }
     match std::env::var("WEFT_HTTP_TOKEN").map(|text| Secret::new(&text)) {
         Ok(secret) if !secret.text().trim().is_empty() => {

@@ -36,15 +36,10 @@ fn refusal(error: &ReplicatedError) -> ApiError {
     match error {
         ReplicatedError::TooLong { .. }
         | ReplicatedError::KeyLength { .. }
+        | ReplicatedError::Ttl { .. }
         | ReplicatedError::Publish(
             PublishError::TagLength { .. } | PublishError::TooManyTags { .. },
         ) => ApiError::bad_request(error.to_string()),
-        ReplicatedError::Ttl { max, .. } => ApiError::bad_request(format!(
-            "the time to live is too long: at most {} days ({} ms); omit it to keep the value \
-             until it is deleted",
-            max.as_secs() / (24 * 60 * 60),
-            max.as_millis()
-        )),
         ReplicatedError::Full { .. } => {
             ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
         }

@@ -253,7 +253,7 @@ fn oversized_arguments_are_rejected_with_the_limit() {
     }
     let key = "\u{1}".repeat(VALUE_KEY_BYTES_MAX);
     said(&run(&[&["delete"][..], &[&*key; 23]].concat()), USAGE, &["limit is 4194304"]);
-    said(&run(&["set", "k", "v", "--ttl", "90d"]), AGENT, &["49 days"]);
+    said(&run(&["set", "k", "v", "--ttl", "90d"]), USAGE, &["49d"]);
 }
 
 #[test]
