@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let copy: u8 = std::env::args().nth(1).ok_or("pass a copy number: 1, 2 or 3")?.parse()?;
     fs::create_dir_all("data").await?;
 
-    // Join the other copies. `mesh` must stay alive for as long as the cache is used.
+    // Join the other copies.
     let mesh = Mesh::builder("tutorial")
         .name(format!("web-{copy}"))
         .bind(format!("127.0.0.1:795{copy}").parse()?)

@@ -24,12 +24,11 @@ pub enum PresetError {
 /// Starts a mesh of all processes on this host that use the same `cluster` name.
 ///
 /// The processes discover each other by multicast on the loopback interface. The mesh has no key,
-/// so any user of the host can join it. Keep the returned [`Mesh`] alive while you use its caches.
+/// so any user of the host can join it.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let mesh = weft::presets::local_mesh("shop").await?;
-/// let users = mesh.cache::<String>("users")?;
+/// let users = weft::presets::local_mesh("shop").await?.cache::<String>("users")?;
 /// # Ok(()) }
 /// ```
 ///

@@ -103,8 +103,8 @@ type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 ///
 /// Awaiting it fails with an [`AckError`]. After [`AckError::Unconfirmed`] and
 /// [`AckError::Interrupted`] the record has been published and is not rolled back. The other
-/// errors mean that the call published nothing, except that the first of several keys may have been
-/// published before [`AckError::Publish`].
+/// errors mean that the call published nothing, except for [`PublishError::Incomplete`], which
+/// says how many of several keys were published.
 #[doc(alias("acknowledgement", "quorum"))]
 #[must_use = "await it to wait for acknowledgements; dropping it does not cancel an invalidation"]
 pub struct Acked<'a> {
@@ -162,7 +162,8 @@ impl<'a> Acked<'a> {
     /// is still delivered to them. A zero timeout fails with [`AckError::ZeroTimeout`].
     ///
     /// The same limit applies separately to the wait for capacity in the publish queue. If that
-    /// expires, the call fails with [`PublishError::Backpressure`] and publishes no further keys.
+    /// expires, the call publishes no further keys. It fails with [`PublishError::Backpressure`] if
+    /// it has published none, and otherwise with [`PublishError::Incomplete`].
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.patience = timeout;
         self
@@ -212,10 +213,7 @@ impl<'a> Acked<'a> {
                 // There is no room. Nobody else has a timer here that would need no runtime.
                 None => match select(publish, pin!(requests.sleep(&time, patience))).await {
                     Either::Left((published, _)) => published?,
-                    Either::Right((_, _publish)) => {
-                        refusal.set();
-                        return Err(PublishError::Backpressure.into());
-                    }
+                    Either::Right((_, _publish)) => return Err(refusal.time_out().into()),
                 },
             }
         }
@@ -346,12 +344,13 @@ pub struct Missing {
 
 /// An error returned when waiting for acknowledgements.
 ///
-/// Only [`Unconfirmed`](Self::Unconfirmed) and [`Interrupted`](Self::Interrupted) occur after
-/// publishing.
+/// Only [`Unconfirmed`](Self::Unconfirmed), [`Interrupted`](Self::Interrupted) and
+/// [`PublishError::Incomplete`] occur after publishing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// The invalidation could not be published, and nothing was changed.
+    /// The invalidation could not be published. Nothing was changed, unless the error is
+    /// [`PublishError::Incomplete`].
     #[error(transparent)]
     Publish(#[from] PublishError),
     /// Fewer other peers are live than must acknowledge. Nothing was published.

@@ -1,16 +1,17 @@
 //! Cache configuration and its validation.
 
-use std::any::type_name;
+use std::any::{Any, type_name};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weft_proto::time::unslewed;
 
+use super::config::{Config, Reopened, ReplicaConfig};
 use super::error::CacheError;
 use super::handle::{Cache, Shared};
 use super::held::Codec;
-use super::policy::{Named, Policy, Rules};
+use super::policy::{Policy, Rules};
 use super::publisher::Publisher;
 use super::push::{Pushes, Versioned};
 use super::registry::{Registry, Space};
@@ -33,14 +34,14 @@ use weft_cache::{CAPACITY_MAX, Horizon, Removal, Settings, is_foreign};
 #[must_use = "call `build` to create the cache"]
 pub struct CacheBuilder<V> {
     namespace: String,
+    /// The defaults and the application's callbacks. `build` adds the values in `config`.
     settings: Settings<V>,
-    max_staleness: Option<Duration>,
-    /// Which one counts for that, unless it is the mesh's.
+    /// The settings that were set explicitly.
+    config: Config,
+    /// The horizon for the staleness bound, if it is not the mesh's.
     horizon: Option<Arc<Horizon>>,
-    full_keys: bool,
     is_local: bool,
     pushes: Option<Pushes<V>>,
-    policies: Named,
     registry: Arc<Registry>,
     publisher: Publisher,
 }
@@ -50,12 +51,10 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         Self {
             namespace: namespace.to_owned(),
             settings: Settings::new(registry.time()),
-            max_staleness: None,
+            config: Config::default(),
             horizon: None,
-            full_keys: false,
             is_local: false,
             pushes: None,
-            policies: Vec::new(),
             registry,
             publisher,
         }
@@ -68,7 +67,19 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// space per entry, but consumes memory only as it fills.
     #[doc(alias = "max_capacity")]
     pub fn capacity(mut self, entries: usize) -> Self {
+        self.config.capacity = Some(entries);
+        self
+    }
+
+    /// Sets the capacity that applies if the cache is new and `capacity` is not called.
+    pub(crate) const fn default_capacity(mut self, entries: usize) -> Self {
         self.settings.capacity = entries;
+        self
+    }
+
+    /// Makes this the cache of decoded values of a replicated namespace.
+    pub(super) fn replica(mut self, capacity: Option<usize>, replica: ReplicaConfig) -> Self {
+        (self.config.capacity, self.config.replica) = (capacity, Some(replica));
         self
     }
 
@@ -83,6 +94,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         max: u64,
         weigher: impl Fn(&[u8], &V) -> u32 + Send + Sync + 'static,
     ) -> Self {
+        self.config.max_weight = Some(max);
         self.settings.weigher = Some((Arc::new(weigher), max));
         self
     }
@@ -112,6 +124,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         mut self,
         listener: impl Fn(&Removal<'_, V>) + Send + Sync + 'static,
     ) -> Self {
+        self.config.on_removal = Some(Any::type_id(&listener));
         self.settings.listener = Some(Box::new(listener));
         self
     }
@@ -123,7 +136,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// service slews it, and can stall on a starved virtual machine.
     #[doc(alias = "ttl")]
     pub fn time_to_live(mut self, ttl: Duration) -> Self {
-        self.settings.ttl = Some(ttl);
+        self.config.ttl = Some(ttl);
         self
     }
 
@@ -132,7 +145,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Reads reset the idle timer, but not the [time to live](Self::time_to_live).
     #[doc(alias = "tti")]
     pub fn time_to_idle(mut self, idle: Duration) -> Self {
-        self.settings.idle = Some(idle);
+        self.config.idle = Some(idle);
         self
     }
 
@@ -142,7 +155,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// live. `factor` must be finite and greater than 1.
     #[doc(alias = "adaptive_ttl")]
     pub const fn time_to_live_grows(mut self, factor: f32, max: Duration) -> Self {
-        self.settings.growth = Some((factor, max));
+        self.config.growth = Some((factor, max));
         self
     }
 
@@ -166,7 +179,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// # Ok(()) }
     /// ```
     pub fn policy(mut self, keys: impl AsRef<[u8]>, policy: Policy) -> Self {
-        self.policies.push((keys.as_ref().into(), policy));
+        self.config.policies.push((keys.as_ref().into(), policy));
         self
     }
 
@@ -175,7 +188,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Jitter keeps entries that were stored together from expiring together. `part` must be
     /// between 0 and 1.
     pub fn jitter(mut self, part: f32) -> Self {
-        self.settings.jitter = part;
+        self.config.jitter = Some(part);
         self
     }
 
@@ -193,13 +206,22 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// [`stale_while_revalidate`](Self::stale_while_revalidate).
     #[doc(alias = "bounded_staleness")]
     pub const fn max_staleness(mut self, max: Duration) -> Self {
-        self.max_staleness = Some(max);
+        self.config.max_staleness = Some(max);
         self
     }
 
-    /// As [`max_staleness`](Self::max_staleness), by another horizon than the mesh's: one that is never ahead of it.
+    /// Like [`max_staleness`](Self::max_staleness), but uses the `horizon` of other `regions`,
+    /// which is never ahead of the mesh's.
     #[cfg(feature = "regions")]
-    pub(crate) fn bounded_by(self, horizon: Arc<Horizon>, max: Duration) -> Self {
+    pub(crate) fn bounded_by(
+        mut self,
+        horizon: Arc<Horizon>,
+        mut regions: Vec<String>,
+        max: Duration,
+    ) -> Self {
+        regions.sort_unstable();
+        regions.dedup();
+        self.config.staleness_regions = Some(regions);
         Self { horizon: Some(horizon), ..self.max_staleness(max) }
     }
 
@@ -209,7 +231,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// [`Cache::get_or_load_stale`] returns such values, marked as stale. When this is `false`, a
     /// soft invalidation removes the entry like any other.
     pub const fn stale_while_revalidate(mut self, keeps_stale: bool) -> Self {
-        self.settings.keeps_stale = keeps_stale;
+        self.config.keeps_stale = Some(keeps_stale);
         self
     }
 
@@ -220,7 +242,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// available. [`Cache::get`] never returns it, and an invalidation removes it immediately.
     #[doc(alias = "stale_if_error")]
     pub const fn grace(mut self, grace: Duration) -> Self {
-        self.settings.grace = Some(grace);
+        self.config.grace = Some(grace);
         self
     }
 
@@ -230,7 +252,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Enable this if [watchers](crate::Mesh::watch) need to see the keys. A full repair log
     /// keeps only the hashes of long keys, so a record that arrives by repair may still lack its key.
     pub const fn full_keys(mut self, full_keys: bool) -> Self {
-        self.full_keys = full_keys;
+        self.config.full_keys = Some(full_keys);
         self
     }
 
@@ -261,25 +283,26 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// How stale a value may be, by this process's clock.
-    pub(super) fn bound(&self) -> Option<Duration> {
-        self.max_staleness.map(unslewed)
-    }
-
-    /// Creates the cache.
+    /// Creates the cache, or returns a handle to it if the namespace is already open in this mesh.
     ///
-    /// If this mesh already has a live handle for the namespace, this returns that cache and
-    /// **ignores the builder's settings**.
+    /// An open cache keeps its settings. Those that this builder leaves unset are inherited, and
+    /// those that it sets must match. A [removal listener](Self::on_removal) matches only the same
+    /// closure or function. For [`max_weight`](Self::max_weight), only the limit is compared. In
+    /// both cases the first builder's callback stays in use.
     ///
     /// # Errors
     ///
     /// Returns a [`CacheError`], and creates nothing, if the namespace name or a setting is
-    /// invalid, if the table cannot be allocated, or if the existing cache has a different value
-    /// type or [`local`](Self::local) setting.
+    /// invalid, or if the table cannot be allocated. If the namespace is already open, it also
+    /// fails if the value type or a setting differs; see [`CacheError::SettingMismatch`].
     pub fn build(self) -> Result<Cache<V>, CacheError> {
-        let Self { mut settings, registry, mut publisher, is_local, pushes, policies, .. } = self;
-        let space = Space::new(&self.namespace, self.full_keys, is_local)?;
-        let capacity = settings.capacity;
+        let Self { mut settings, config, registry, mut publisher, is_local, pushes, .. } = self;
+        let space = Space::new(&self.namespace, config.full_keys == Some(true), is_local)?;
+        let capacity = config.capacity.unwrap_or(settings.capacity);
+        settings.capacity = capacity;
+        (settings.ttl, settings.idle, settings.growth) = (config.ttl, config.idle, config.growth);
+        settings.jitter = config.jitter.unwrap_or(0.0);
+        (settings.keeps_stale, settings.grace) = (config.keeps_stale == Some(true), config.grace);
         if !(1..=CAPACITY_MAX).contains(&capacity) {
             return Err(CacheError::Capacity { capacity, max: CAPACITY_MAX });
         }
@@ -291,9 +314,9 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
             return Err(CacheError::Growth { factor });
         }
         // Before anything is made.
-        Rules::default().set(policies.clone(), self.max_staleness.is_some(), |_, _| {})?;
+        Rules::default().set(config.policies.clone(), config.max_staleness.is_some(), |_, _| {})?;
         let shows_stale = settings.keeps_stale || settings.grace.is_some();
-        if shows_stale && self.max_staleness.is_some() {
+        if shows_stale && config.max_staleness.is_some() {
             return Err(CacheError::StaleAndBounded);
         }
         let mut horizon = self.horizon.unwrap_or_else(|| Arc::clone(registry.horizon()));
@@ -302,7 +325,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
             publisher = publisher.without_queue();
             settings.has_versions = true;
         }
-        settings.max_staleness = self.max_staleness.map(|max| {
+        settings.max_staleness = config.max_staleness.map(|max| {
             // More than 584 years are no bound.
             (u64::try_from(unslewed(max).as_nanos()).unwrap_or(u64::MAX), horizon)
         });
@@ -315,14 +338,17 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         }));
         let own = Arc::clone(&registry);
         let make = |space| {
-            let shared = Shared::new(settings, space, own, publisher, pushes)?;
-            shared.set_policies(policies).expect("invariant: they were checked");
+            let effective = config.clone().with_defaults(capacity);
+            let shared = Shared::new(settings, space, own, publisher, pushes, effective)?;
+            shared.set_policies(config.policies.clone()).expect("invariant: they were checked");
             Ok(shared)
         };
-        let shared = registry.cache(space, type_name::<V>(), make)?;
+        let cache = Cache::new(registry.cache(space, type_name::<V>(), make)?);
+        let shared = &cache.shared;
+        shared.config.check(Reopened(&self.namespace), &config, &shared.rules)?;
         shared.registered.get_or_init(|| registry.time().now().as_nanos());
         registry.wake_housekeeper();
-        Ok(Cache::new(shared))
+        Ok(cache)
     }
 }
 
@@ -378,6 +404,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
     pub fn push(mut self, codec: impl Codec<V>) -> Self {
         self.settings.version_of = Some(|value| value.version);
         self.settings.is_foreign = is_foreign::<V>();
+        self.config.push = Some(codec.name().to_owned());
         self.pushes = Some(Pushes::new(codec));
         self
     }
@@ -387,8 +414,7 @@ impl<V> fmt::Debug for CacheBuilder<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CacheBuilder")
             .field("namespace", &self.namespace)
-            .field("capacity", &self.settings.capacity)
-            .field("full_keys", &self.full_keys)
+            .field("config", &self.config)
             .field("is_local", &self.is_local)
             .finish_non_exhaustive()
     }

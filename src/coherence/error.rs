@@ -73,7 +73,8 @@ pub enum NamespaceError {
 
 /// An error returned when a write, invalidation, lease operation or message cannot be published.
 ///
-/// The call had no effect, on other peers or on the local cache.
+/// The call had no effect, on other peers or on the local cache, unless the error is
+/// [`Incomplete`](Self::Incomplete) or [`NoToken`](Self::NoToken).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PublishError {
@@ -199,6 +200,28 @@ pub enum PublishError {
     /// the process that started the mesh.
     #[error("cannot publish: this peer has left the mesh or is no longer running")]
     Closed,
+    /// Only the first keys of the call were invalidated, here and on other peers.
+    ///
+    /// The publish queue stayed full until the call's timeout, or this peer left the mesh. It is
+    /// safe to repeat the call with all keys.
+    #[error(
+        "only the first {published} of {total} keys were invalidated: the publish queue stayed \
+         full or this peer left the mesh"
+    )]
+    Incomplete {
+        /// The number of keys that were invalidated.
+        published: usize,
+        /// The number of keys in the call.
+        total: usize,
+    },
+    /// The invalidation took effect, but its consistency token or operation ID was not issued.
+    ///
+    /// Too many requests were pending, the call's timeout expired or this peer is leaving the mesh.
+    #[error(
+        "invalidated, but no consistency token or operation ID could be issued: this peer is \
+         overloaded or leaving the mesh"
+    )]
+    NoToken,
     /// The namespace cannot be used.
     #[error(transparent)]
     Namespace(#[from] NamespaceError),
@@ -398,6 +421,22 @@ pub enum CacheError {
         namespace: String,
         /// Whether the existing cache is local.
         is_local: bool,
+    },
+    /// The namespace is already open in this mesh, and the builder sets a different value for one
+    /// of its settings.
+    #[error(
+        "namespace {namespace:?} is already open with a different `{setting}` ({existing}, not \
+         {requested}); open it with the same settings, or drop its other handles first"
+    )]
+    SettingMismatch {
+        /// The namespace's name.
+        namespace: String,
+        /// The name of the builder method, such as `time_to_live`.
+        setting: &'static str,
+        /// A description of the value that is in effect.
+        existing: String,
+        /// A description of the rejected value.
+        requested: String,
     },
     /// The namespace already has a cache with a different value type.
     #[error("namespace {namespace:?} holds values of type {held}, not {wanted}")]

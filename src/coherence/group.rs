@@ -159,7 +159,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         let mut values = values.into_iter();
         let next = |_: &GroupKey| values.next().flatten().map(|value| store.hold(value));
         let held: Vec<Option<Held<V>>> = keys.iter().map(next).collect();
-        if store.is_clogged() {
+        if cache.shared.rejects_values() {
             self.remove();
             let published = self.publish();
             drop(changing);

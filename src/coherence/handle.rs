@@ -8,7 +8,7 @@ use std::fmt;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -17,11 +17,13 @@ use tokio::sync::mpsc::error::TrySendError;
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::wire::push::PushRecord;
 
+use super::config::Config;
 use super::error::check_key;
 use super::invalidate::{Invalidate, Named, Target};
 use super::lease::Lease;
+use super::loading::OpenLoader;
 use super::policy::Rules;
-use super::publisher::Publisher;
+use super::publisher::{Membership, Publisher};
 use super::push::Pushes;
 use super::questions::{Question, YOURSELF};
 use super::registry::{AnyCache, Invalidation, Registry, Space};
@@ -105,8 +107,9 @@ use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
 /// guarantees, see [`Invalidate::acked`], [`ConsistencyToken`](crate::ConsistencyToken) and
 /// [`CacheBuilder::max_staleness`](crate::CacheBuilder::max_staleness).
 ///
-/// Keep the [`Mesh`](crate::Mesh) alive for as long as you use the cache. After the peer has left
-/// the mesh, the cache still serves and loads values but receives no invalidations.
+/// A cache keeps its peer in the mesh, even after the [`Mesh`](crate::Mesh) has been dropped. Once
+/// the peer has [left](crate::Mesh::leave) or its event loop has failed, no invalidations arrive.
+/// The cache then discards its entries and stores nothing more, so every read goes to the source.
 ///
 /// # Sharing a cache
 ///
@@ -143,6 +146,12 @@ pub(super) struct Shared<V: Clone + Send + Sync + 'static> {
     pub(super) store: Store<V>,
     /// How many [`Cache`]s there are. Others may share this for a moment: the loop, the housekeeper.
     handles: AtomicUsize,
+    /// Released with the last handle, so that an abandoned load does not keep the peer in the mesh.
+    membership: Mutex<Option<Membership>>,
+    /// The settings that the cache was created with.
+    pub(super) config: Config,
+    /// The state shared by the namespace's loading caches, while there are any.
+    pub(super) loader: Mutex<Weak<OpenLoader<V>>>,
     pub(super) flights: Flights<V>,
     pub(super) space: Space,
     registry: Arc<Registry>,
@@ -405,8 +414,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         settings: Settings<V>,
         space: Space,
         registry: Arc<Registry>,
-        publisher: Publisher,
+        mut publisher: Publisher,
         pushes: Option<Pushes<V>>,
+        config: Config,
     ) -> Result<Self, NoMemory> {
         let rules = Arc::<Rules>::default();
         let of = Arc::clone(&rules);
@@ -418,6 +428,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         Ok(Self {
             store,
             handles,
+            membership: Mutex::new(publisher.take_membership()),
+            config,
+            loader: Mutex::default(),
             flights,
             space,
             registry,
@@ -440,6 +453,18 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             // In a fork its parts may be half changed: none of it is ever dropped.
             mem::forget(Arc::clone(self));
         }
+    }
+
+    /// Returns `true` if the cache depends on invalidations that no longer arrive.
+    ///
+    /// Check this after taking a fence ticket and before storing a value. See [`Registry::stop`].
+    pub(super) fn is_stopped(&self) -> bool {
+        !self.space.is_local && self.registry.is_stopped()
+    }
+
+    /// Returns `true` if no value may be stored now.
+    pub(super) fn rejects_values(&self) -> bool {
+        self.is_stopped() || self.store.is_clogged()
     }
 
     #[inline]
@@ -544,7 +569,10 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     }
 
     fn drop_handle(&self) {
-        self.handles.fetch_sub(1, Relaxed);
+        if self.handles.fetch_sub(1, Relaxed) == 1 {
+            let membership = self.membership.lock().unwrap_or_else(PoisonError::into_inner).take();
+            drop(membership);
+        }
     }
 
     fn housekeep(&self) -> Duration {

@@ -14,7 +14,6 @@ use weft_proto::id::{Label, PeerName};
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-use self::dropped::OnDrop;
 pub(crate) use self::dropped::Refusal;
 pub(crate) use self::request::{Named, Target};
 use self::request::{Request, Text, What};
@@ -71,8 +70,8 @@ use super::token::ConsistencyToken;
 /// [`PublishError::Pattern`], [`PublishError::Cascade`], [`PublishError::ReasonTooLong`],
 /// [`PublishError::UnknownTarget`], [`PublishError::TooManyTargets`] or
 /// [`PublishError::Namespace`]. All but `local` fail with [`PublishError::Closed`] after the peer
-/// has left the mesh. A failed call changes nothing, except that the first of several keys may be
-/// invalidated if the peer leaves during the call.
+/// has left the mesh. A call that fails with one of these changes nothing. If the peer leaves after
+/// the first of several keys were invalidated, the error is [`PublishError::Incomplete`].
 #[must_use = "await it, or call `try_now` or `blocking`, to get errors and backpressure"]
 pub struct Invalidate<'a, K = &'static str> {
     request: Request<'a>,
@@ -209,7 +208,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// Use this to validate several invalidations with [`check`](Self::check) before publishing
     /// any, or when a timeout should abandon the invalidation.
     pub fn cancel_on_drop(mut self) -> Self {
-        self.request.on_drop = OnDrop::Nothing;
+        self.request.publishes_on_drop = false;
         self
     }
 
@@ -247,7 +246,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
 
     /// Returns the flag through which a wrapping call cancels this invalidation.
     pub(crate) fn refusal(&mut self) -> Refusal {
-        self.request.on_drop.refusal()
+        self.request.refusal.get_or_insert_default().clone()
     }
 
     /// Validates the keys and options without invalidating anything.
@@ -268,7 +267,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     ///
     /// See [`Invalidate`].
     pub fn local(mut self) -> Result<(), PublishError> {
-        self.request.on_drop = OnDrop::Nothing;
+        self.request.publishes_on_drop = false;
         self.request.apply_locally()
     }
 
@@ -279,7 +278,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// See [`Invalidate`]. Also fails with [`PublishError::Backpressure`], and changes nothing, if
     /// the publish queue cannot take a record for every key.
     pub fn try_now(mut self) -> Result<(), PublishError> {
-        self.request.on_drop = OnDrop::Nothing;
+        self.request.publishes_on_drop = false;
         self.request.attempt(Portion::Whole)
     }
 
@@ -302,14 +301,13 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     ///
     /// # Errors
     ///
-    /// See [`Invalidate`]. Two errors can also concern the token alone, after the invalidation has
-    /// taken effect: [`PublishError::Backpressure`] when too many tokens are requested at once, and
-    /// [`PublishError::Closed`] when the peer is leaving the mesh.
+    /// See [`Invalidate`]. Also fails with [`PublishError::NoToken`], after the invalidation has
+    /// taken effect, if too many tokens are requested at once or the peer is leaving the mesh.
     #[doc(alias = "read-your-writes")]
     pub async fn token(self) -> Result<ConsistencyToken, PublishError> {
         let requests = self.request.target.registry.token_requests();
         self.await?;
-        requests.issue().await
+        requests.issue().await.map_err(|_| PublishError::NoToken)
     }
 }
 
@@ -336,11 +334,7 @@ impl<K: AsRef<[u8]>> Call for Invalidate<'_, K> {
 
     #[inline]
     fn attempt(&mut self, portion: Portion) -> Result<(), PublishError> {
-        let result = self.request.attempt(portion);
-        if !matches!(result, Err(PublishError::Backpressure)) {
-            self.request.on_drop = OnDrop::Nothing;
-        }
-        result
+        self.request.advance(portion)
     }
 
     fn room(&self) -> Option<Room> {

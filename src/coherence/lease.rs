@@ -13,7 +13,7 @@ use weft_proto::wire::record::RecordKind;
 use super::error::{PublishError, check_tag};
 use super::invalidate::Target;
 use super::publishing::{Call, Portion, Publishing};
-use super::queue::Room;
+use super::queue::{Room, Slots};
 use super::registry::Invalidation;
 use weft_cache::{LEASES_MAX, LeaseRefused};
 
@@ -117,12 +117,15 @@ impl<'a> Lease<'a> {
     /// As with [`invalidate_tag`](crate::Cache::invalidate_tag), in-flight loads that use the lease
     /// are not stored. A concurrent renewal from another peer may restart the lease for one
     /// lifetime, but without the removed entries.
+    ///
+    /// Like an [invalidation](crate::Invalidate#dropping-and-cancellation), a revocation takes
+    /// effect even if it is dropped unfinished.
     pub fn revoke(&self) -> LeaseCall<'a> {
         self.call(Change::Revoke)
     }
 
     fn call(&self, change: Change) -> LeaseCall<'a> {
-        LeaseCall { target: self.target, name: self.name.clone(), change }
+        LeaseCall { target: self.target, name: self.name.clone(), change, is_finished: false }
     }
 }
 
@@ -144,20 +147,25 @@ impl fmt::Debug for Lease<'_> {
 /// | [`.try_now()`](Self::try_now) | Fails with [`PublishError::Backpressure`]. |
 /// | [`.blocking()`](Self::blocking) | Blocks the thread. For synchronous code. |
 ///
+/// A grant or renewal that is dropped unfinished has no effect. A revocation still takes effect, so
+/// that a cancelled request cannot leave the lease's entries cached.
+///
 /// # Errors
 ///
 /// All three fail with [`PublishError::TagLength`] if the name is not 1 to 256 bytes long. They can
 /// also fail with [`PublishError::Lifetime`], [`PublishError::NoLease`],
 /// [`PublishError::TooManyLeases`], [`PublishError::Namespace`] or [`PublishError::Closed`]. A
 /// failed call has no effect.
-#[must_use = "the lease is unchanged until you `.await` this or call `try_now` or `blocking`"]
+#[must_use = "await it, or call `try_now` or `blocking`; a dropped grant or renewal does nothing"]
 pub struct LeaseCall<'a> {
     target: Target<'a>,
     name: Box<[u8]>,
     change: Change,
+    /// Whether the caller has the result.
+    is_finished: bool,
 }
 
-impl LeaseCall<'_> {
+impl<'a> LeaseCall<'a> {
     /// Applies and publishes the change without waiting.
     ///
     /// # Errors
@@ -165,6 +173,7 @@ impl LeaseCall<'_> {
     /// Returns [`PublishError::Backpressure`] if the publish queue is full. See [`LeaseCall`] for
     /// the other errors.
     pub fn try_now(mut self) -> Result<(), PublishError> {
+        self.is_finished = true;
         self.attempt(Portion::Whole)
     }
 
@@ -178,20 +187,20 @@ impl LeaseCall<'_> {
     pub fn blocking(self) -> Result<(), PublishError> {
         self.block()
     }
-}
 
-impl Call for LeaseCall<'_> {
-    type Done = ();
-
-    fn attempt(&mut self, _portion: Portion) -> Result<(), PublishError> {
-        let Self { target, name, change } = &*self;
+    /// Applies and publishes the change, using the queue slot that `reserve` returns.
+    fn publish(
+        &self,
+        reserve: impl FnOnce() -> Result<Option<Slots<'a>>, PublishError>,
+    ) -> Result<(), PublishError> {
+        let Self { target, name, change, .. } = self;
         check_tag(name)?;
         let granted = match *change {
             Change::Grant(lifetime) => Some(checked(lifetime)?),
             Change::KeepAlive | Change::Revoke => None,
         };
         target.within(|space, cache| {
-            let slots = target.publisher.try_reserve(1, Priority::Normal)?;
+            let slots = reserve()?;
             let lifetime = match (change, cache) {
                 (Change::Revoke, cache) => {
                     if let Some(cache) = cache {
@@ -211,8 +220,49 @@ impl Call for LeaseCall<'_> {
         })
     }
 
+    /// Completes a dropped revocation without waiting, with the fallbacks of a dropped invalidation.
+    #[cold]
+    fn revoke_dropped(&self) -> Result<(), PublishError> {
+        let publisher = self.target.publisher;
+        match self.publish(|| publisher.try_reserve_for_dropped(1)) {
+            Err(PublishError::Backpressure) => {
+                // End the lease here. On other peers, the flush removes its entries.
+                self.publish(|| Ok(None))?;
+                self.target.flush_for_dropped()
+            }
+            result => result,
+        }
+    }
+}
+
+impl Call for LeaseCall<'_> {
+    type Done = ();
+
+    fn attempt(&mut self, _portion: Portion) -> Result<(), PublishError> {
+        let publisher = self.target.publisher;
+        let result = self.publish(|| publisher.try_reserve(1, Priority::Normal));
+        self.is_finished |= result != Err(PublishError::Backpressure);
+        result
+    }
+
     fn room(&self) -> Option<Room> {
         self.target.publisher.room()
+    }
+}
+
+impl Drop for LeaseCall<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished
+            && matches!(self.change, Change::Revoke)
+            && let Err(error) = self.revoke_dropped()
+        {
+            let namespace = self.target.namespace().to_owned();
+            crate::log::warn!(
+                namespace,
+                %error,
+                "a dropped lease revocation was not published; await it to handle this error"
+            );
+        }
     }
 }
 

@@ -278,7 +278,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         // One that another peer had may be from before the load, and so too old for who joined that late.
         let is_older = matches!(&kept, Kept::Given { before, .. } if !before.is_zero());
         let is_unsure = kept.has_tags() || is_older && self.store.is_bounded();
-        if self.store.is_clogged() {
+        if self.rejects_values() {
             return is_unsure;
         }
         let (value, mut began) = (value.clone(), began);

@@ -20,7 +20,8 @@ const MESSAGE_BYTES_MAX: usize = KEY_BYTES_MAX - size_of::<u16>();
 /// A pending message to the watchers of a key, returned by [`Mesh::publish`](crate::Mesh::publish).
 ///
 /// Send it with `.await`, which waits while the publish queue is full, or with
-/// [`try_now`](Self::try_now) or [`blocking`](Self::blocking).
+/// [`try_now`](Self::try_now) or [`blocking`](Self::blocking). A message that is dropped unfinished
+/// is not sent, so retrying after a timeout does not deliver it twice.
 ///
 /// # Examples
 ///

@@ -7,6 +7,7 @@
 //! | Module | Responsibility |
 //! | --- | --- |
 //! | `builder` | Cache configuration |
+//! | `config` | Comparison of settings when a namespace is opened again |
 //! | `handle` | The [`Cache`] handle and lookups |
 //! | `invalidate` | The invalidation builder |
 //! | `message` | Publish/subscribe messages for watchers |
@@ -42,6 +43,7 @@ mod ack_service;
 mod acks;
 mod blocks;
 mod builder;
+mod config;
 mod entry_options;
 mod error;
 mod group;
@@ -108,7 +110,7 @@ pub use message::Message;
 #[cfg(feature = "regions")]
 pub(crate) use passing_on::pass_on;
 pub use policy::{Policy, PolicyError};
-pub(crate) use publisher::Publisher;
+pub(crate) use publisher::{Membership, Publisher};
 pub use publishing::Publishing;
 pub use push::Versioned;
 pub(crate) use questions::any_question;

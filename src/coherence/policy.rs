@@ -221,6 +221,12 @@ impl Rules {
         Some((rule.number, rule.policy))
     }
 
+    /// Returns the policy that was set for exactly this pattern.
+    pub(super) fn with_pattern(&self, pattern: &[u8]) -> Option<Policy> {
+        let rules = self.rules.read().unwrap_or_else(PoisonError::into_inner);
+        rules.iter().find(|rule| *rule.text == *pattern).map(|rule| rule.policy)
+    }
+
     /// How a key is stored.
     pub(super) fn key_policy(&self, key: &[u8]) -> KeyPolicy {
         self.of(key).map_or_else(KeyPolicy::default, |(number, policy)| KeyPolicy {

@@ -9,18 +9,34 @@ use weft_proto::wire::note::Priority;
 use super::error::PublishError;
 use super::queue::{Outgoing, Place, PublishQueue, Room, Slots};
 
-/// What every call of one mesh that publishes needs: the hash function and the queue. Cheap to
-/// clone.
+/// Keeps the peer in the mesh. The peer leaves in the background when the last clone is dropped.
+///
+/// Dropping it never blocks and runs no application code, so any thread may do so. The event loop
+/// must not own one, or the peer would never leave.
+pub(crate) type Membership = Arc<dyn Send + Sync>;
+
+/// The key hasher and the publish queue of one mesh. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Publisher {
     queue: Option<Arc<PublishQueue>>,
     hasher: KeyHasher,
+    membership: Option<Membership>,
 }
 
 impl Publisher {
     /// Without a queue nothing is published, and no call waits or is refused.
     pub(crate) const fn new(queue: Option<Arc<PublishQueue>>, hasher: KeyHasher) -> Self {
-        Self { queue, hasher }
+        Self { queue, hasher, membership: None }
+    }
+
+    /// Makes this publisher and its clones keep the peer in the mesh.
+    pub(crate) fn with_membership(self, membership: Option<Membership>) -> Self {
+        Self { membership, ..self }
+    }
+
+    /// Takes the membership, for an owner that releases it earlier than the publisher.
+    pub(super) const fn take_membership(&mut self) -> Option<Membership> {
+        self.membership.take()
     }
 
     /// Places in the queue, if there is a queue. To be taken before the change is applied here.
@@ -82,9 +98,9 @@ impl Publisher {
         self.queue.iter().for_each(|queue| queue.wake());
     }
 
-    /// For a cache that other peers have nothing to do with.
+    /// Returns a publisher for a local cache, which does not depend on the mesh.
     pub(super) fn without_queue(self) -> Self {
-        Self { queue: None, ..self }
+        Self::new(None, self.hasher)
     }
 
     /// As [`try_reserve`](Self::try_reserve), for a write of so many keys that begins.

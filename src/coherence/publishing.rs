@@ -53,7 +53,7 @@ pub trait Call: Sized {
 /// A future that waits for capacity in the publish queue and then performs a call.
 ///
 /// It works on any executor. If it is dropped unfinished, an [`Invalidate`](crate::Invalidate)
-/// still takes effect, and any other call has no effect.
+/// or a [lease revocation](crate::Lease::revoke) still takes effect, and any other call has none.
 #[must_use = "await this future to get the result of the call"]
 pub struct Publishing<C> {
     call: C,

@@ -17,6 +17,8 @@ use std::fmt;
 use std::mem;
 #[cfg(feature = "sim")]
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
@@ -260,6 +262,8 @@ type Table = BTreeMap<Box<str>, Row>;
 /// The caches of one mesh in this process by their names, and what all of them share.
 pub(crate) struct Registry {
     table: RwLock<Table>,
+    /// Whether the peer has stopped receiving invalidations for good.
+    stopped: AtomicBool,
     horizon: Arc<Horizon>,
     token_requests: Arc<TokenRequests>,
     spaces: Arc<Spaces>,
@@ -280,6 +284,7 @@ impl Registry {
     pub(crate) fn new(horizon: Horizon) -> Self {
         Self {
             table: RwLock::default(),
+            stopped: AtomicBool::new(false),
             horizon: Arc::new(horizon),
             token_requests: Arc::new(TokenRequests::new()),
             spaces: Arc::default(),
@@ -463,6 +468,25 @@ impl Registry {
                 cache.end_leases();
             }
         }
+    }
+
+    /// Empties the shared caches and keeps them empty, because no more invalidations will arrive.
+    ///
+    /// The read path needs no check. A load or write that took its ticket before the flush is
+    /// rejected by the fence, and one that takes it later sees [`is_stopped`](Self::is_stopped).
+    pub(crate) fn stop(&self) {
+        // Relaxed: the fence counter publishes the flag to the existing caches, and the table's
+        // lock publishes it to caches that are created later.
+        if self.stopped.swap(true, Relaxed) {
+            return;
+        }
+        let shared = self.caches().into_iter().filter(|(_, cache)| !cache.is_local());
+        shared.for_each(|(_, cache)| cache.apply(Invalidation::ALL));
+    }
+
+    /// Returns `true` once the peer has left the mesh or its event loop has failed.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stopped.load(Relaxed)
     }
 
     /// What every cache holds and has done, in the order of names.

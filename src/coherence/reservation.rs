@@ -82,7 +82,8 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     ///
     /// Returns `false` if the key was invalidated after the reservation, the key is longer than
     /// [64 KiB](weft_proto::limits::KEY_BYTES_MAX), the value alone exceeds the cache's maximum
-    /// weight, or the cache's [drop backlog](crate::Cache#dropping-values) is full.
+    /// weight, the cache's [drop backlog](crate::Cache#dropping-values) is full, or the peer has
+    /// left the mesh.
     pub fn fill(self, value: V) -> bool {
         self.fill_with_options(value, &EntryOptions::new())
     }
@@ -93,7 +94,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// [invalid](EntryOptions::check), or a lease has not been active since the reservation.
     pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
         let Begun { shared, key, hash, ticket } = &self.begun;
-        if !self.fits || shared.store.is_clogged() {
+        if !self.fits || shared.rejects_values() {
             // The last to go.
             let _value = shared.store.hold(value);
             drop(self);

@@ -176,7 +176,7 @@ impl Resumption {
 pub enum RestoreError {
     /// The file is unreadable, corrupt, or was not written by [`save_to`](Cache::save_to) with the
     /// same codec.
-    #[error("{0}")]
+    #[error(transparent)]
     File(#[from] io::Error),
     /// The mesh was not started with [`resume`](crate::MeshBuilder::resume) for this file.
     ///
@@ -237,7 +237,15 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             && self.registry().token_requests().ask(Request::Marks(answer));
         let marks = asked.then(|| pollster::block_on(marks).ok()).flatten();
         let marks = marks.ok_or(io::ErrorKind::Unsupported)?.ok_or(io::ErrorKind::NotConnected)?;
-        blocks::replace(path.as_ref(), |file| self.shared.save(file, codec, &marks))
+        blocks::replace(path.as_ref(), |file| {
+            let saved = self.shared.save(file, codec, &marks)?;
+            // Leaving empties the cache, so keep the previous snapshot if the two overlapped.
+            if self.shared.is_stopped() {
+                Err(io::ErrorKind::Unsupported.into())
+            } else {
+                Ok(saved)
+            }
+        })
     }
 
     /// Restores the entries that an earlier process [saved](Self::save_to), except those that have

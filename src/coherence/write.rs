@@ -216,11 +216,12 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     pub fn insert_with_options(mut self, value: V, options: &EntryOptions) -> Written {
         let changing = OwnChange::begin(&self.begun.shared);
         let Begun { shared, key, hash, ticket } = &self.begun;
-        if shared.store.is_clogged() {
+        if shared.rejects_values() {
             // The last to go.
             let _value = shared.store.hold(value);
             shared.store.remove(*hash);
-            let published = self.publish(None);
+            let is_stopped = shared.is_stopped();
+            let published = self.publish(None) && !is_stopped;
             drop(changing);
             drop(self);
             return if published { Written::Clogged } else { Written::Unpublished };

@@ -12,6 +12,7 @@ use weft_proto::key::{Key, Keyring};
 use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PACKET_BYTES_SAFE};
 
 use super::Mesh;
+use super::profile::Profile;
 use super::readiness::Readiness;
 use crate::coherence::{self, Registry, Scope, Scopes};
 use crate::log;
@@ -35,8 +36,9 @@ pub const SOCKET_BUFFER_DEFAULT: usize = 4 * 1024 * 1024;
 /// Configures and starts a [`Mesh`].
 ///
 /// Created by [`Mesh::builder`] or [`Mesh::standalone`]. Every setting has a default, and settings
-/// are validated by [`start`](MeshBuilder::start). A standalone mesh ignores all settings except
-/// [`clock`](MeshBuilder::clock).
+/// are validated by [`start`](MeshBuilder::start). A standalone mesh uses only the name, region,
+/// zone, scopes and [`clock`](MeshBuilder::clock). It names any other setting in a warning, which is
+/// logged and shown in [`Mesh::status`].
 ///
 /// # Examples
 ///
@@ -77,7 +79,7 @@ pub struct MeshBuilder {
     portable: bool,
     facts: Vec<(String, String)>,
     resume: Vec<PathBuf>,
-    time: TimeSource,
+    time: Option<TimeSource>,
 }
 
 /// The host's name and a random number. Process ids don't do: in containers they begin at 1, and those on
@@ -118,7 +120,7 @@ impl MeshBuilder {
             portable: false,
             facts: Vec::new(),
             resume: Vec::new(),
-            time: TimeSource::default(),
+            time: None,
         }
     }
 
@@ -207,6 +209,7 @@ impl MeshBuilder {
     /// The peer never joins peers of other regions, even if they are among its seeds. Gateways
     /// forward records between regions; see `Gateway`, which requires the `regions` feature. Set
     /// this on all peers of a region or on none. By default, all regions form one mesh.
+    #[must_use]
     pub const fn separate_regions(mut self) -> Self {
         self.separate_regions = true;
         self
@@ -394,7 +397,7 @@ impl MeshBuilder {
     /// Replaces the clock of a [standalone](Mesh::standalone) mesh, for testing expiry.
     ///
     /// `now` returns the time elapsed since an arbitrary starting point, and must never decrease. A
-    /// networked mesh ignores this setting and uses the system clock.
+    /// networked mesh uses the system clock, and warns if this is set.
     ///
     /// # Examples
     ///
@@ -415,7 +418,8 @@ impl MeshBuilder {
     /// ```
     #[must_use]
     pub fn clock(mut self, now: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
-        self.time = TimeSource::new(move || u64::try_from(now().as_nanos()).unwrap_or(u64::MAX));
+        let nanos = move || u64::try_from(now().as_nanos()).unwrap_or(u64::MAX);
+        self.time = Some(TimeSource::new(nanos));
         self
     }
 
@@ -432,14 +436,18 @@ impl MeshBuilder {
         let cluster = ClusterName::new(&self.cluster)?;
         let hasher = cluster.key_hasher();
         net::at_forks(coherence::before_fork, coherence::after_fork, coherence::forked);
-        if self.standalone {
-            let registry = Arc::new(Registry::new(Horizon::alone()).with_time(self.time));
-            let readiness = Readiness::default();
-            return Ok(Mesh::assemble(None, registry, hasher, cluster, default_name()?, readiness));
-        }
-        let mut registry = Registry::new(Horizon::unproven());
+        let profile = self.profile()?;
+        let mut registry = if self.standalone {
+            Registry::new(Horizon::alone()).with_time(self.time.clone().unwrap_or_default())
+        } else {
+            Registry::new(Horizon::unproven())
+        };
         registry.scopes = Scopes::new(self.scopes.clone());
         let registry = Arc::new(registry);
+        if self.standalone {
+            let readiness = Readiness::default();
+            return Ok(Mesh::assemble(None, registry, hasher, cluster, profile, readiness));
+        }
         let (resume, errors) = coherence::marks_of(&self.resume, &hasher);
         for error in errors {
             log::warn!("cannot resume from a cache snapshot, starting without it: {error}");
@@ -448,21 +456,59 @@ impl MeshBuilder {
             registry.resumption().resume(marks.clone());
         }
         let min_members = self.min_members;
-        let mut settings = self.settings(cluster.clone(), &registry)?;
+        let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
-        let name = settings.node.name.to_string();
         let expects_peers = !settings.seeds.is_empty() || settings.multicast.is_some();
         let running = Running::start(settings, Arc::clone(&registry)).await?;
         let readiness = Readiness::new(expects_peers, min_members);
-        Ok(Mesh::assemble(Some(running), registry, hasher, cluster, name, readiness))
+        Ok(Mesh::assemble(Some(running), registry, hasher, cluster, profile, readiness))
+    }
+
+    fn profile(&self) -> Result<Profile, StartError> {
+        let name = PeerName::new(self.name.clone().map_or_else(default_name, Ok)?)?.to_string();
+        let region = Label::new(&self.region).map_err(|e| InvalidName { what: "region", ..e })?;
+        let zone = Label::new(&self.zone).map_err(|e| InvalidName { what: "zone", ..e })?;
+        let warning = if self.standalone {
+            Profile::warn("standalone", &self.network_settings())
+        } else {
+            Profile::warn("networked", self.time.as_ref().map(|_| "clock").as_slice())
+        };
+        Ok(Profile { name, region, zone, warning })
+    }
+
+    /// Returns the names of the settings that were changed and that only a networked mesh uses.
+    fn network_settings(&self) -> Vec<&'static str> {
+        let default = Self::new(String::new(), true);
+        let settings = [
+            ("bind", self.bind != default.bind),
+            ("advertise", self.advertise.is_some()),
+            ("seed", !self.seeds.is_empty()),
+            ("multicast", self.multicast.is_some()),
+            ("min_members", self.min_members != default.min_members),
+            ("separate_regions", self.separate_regions),
+            ("key", !self.keys.is_empty()),
+            ("insecure", self.insecure),
+            ("horizon_policy", self.horizon.policy != default.horizon.policy),
+            ("horizon_grace", self.horizon.grace != default.horizon.grace),
+            ("log_bytes", self.log_bytes != default.log_bytes),
+            ("queue_capacity", self.queue_capacity != default.queue_capacity),
+            ("watch_capacity", self.watch_batches != default.watch_batches),
+            ("socket_buffer", self.socket_buffer != default.socket_buffer),
+            ("packet_bytes_max", self.packet_bytes_max != default.packet_bytes_max),
+            ("portable_io", self.portable),
+            ("fact", !self.facts.is_empty()),
+            ("resume", !self.resume.is_empty()),
+        ];
+        settings.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
     }
 
     fn settings(
         self,
         mut cluster: ClusterName,
+        profile: &Profile,
         registry: &Registry,
     ) -> Result<Settings, StartError> {
-        let region = Label::new(self.region).map_err(|e| InvalidName { what: "region", ..e })?;
+        let region = profile.region.clone();
         if self.separate_regions {
             if region.as_str().is_empty() {
                 return Err(StartError::NoRegion);
@@ -490,12 +536,12 @@ impl MeshBuilder {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let mut facts = vec![("version".to_owned(), version)];
         facts.extend(self.facts);
-        let name = PeerName::new(self.name.map_or_else(default_name, Ok)?)?;
+        let name = PeerName::new(&profile.name)?;
         // Address and lifetime are not known before the start, which puts them in.
         let node = NodeConfig {
             keys,
             region,
-            zone: Label::new(self.zone).map_err(|e| InvalidName { what: "zone", ..e })?,
+            zone: profile.zone.clone(),
             horizon: self.horizon,
             log_bytes: within("log_bytes", self.log_bytes, LOG_BYTES_MIN, 1 << 36)?,
             packet_bytes_max: within(

@@ -2,6 +2,7 @@
 
 mod builder;
 mod keys;
+mod profile;
 mod readiness;
 
 use std::sync::atomic::Ordering;
@@ -18,11 +19,12 @@ pub use self::builder::{
     DEFAULT_PORT, MeshBuilder, QUEUE_RECORDS_DEFAULT, SOCKET_BUFFER_DEFAULT, WATCH_BATCHES_DEFAULT,
 };
 pub use self::keys::{KeysError, new_key};
+use self::profile::Profile;
 pub use self::readiness::Gate;
 use self::readiness::Readiness;
 use crate::coherence::{
     AckError, AckEvents, Acked, Acks, Cache, CacheBuilder, CacheError, Codec, ConsistencyToken,
-    Invalidate, Lease, Message, Missing, Named, PublishError, Publisher, Registry,
+    Invalidate, Lease, Membership, Message, Missing, Named, PublishError, Publisher, Registry,
     ReplicatedBuilder, ReplicatedState, Scope, Target, acks_of,
 };
 pub use crate::directory::InvalidFact;
@@ -50,9 +52,10 @@ use weft_cache::sync::woken;
 ///
 /// # Shutdown
 ///
-/// Keep a `Mesh` alive for as long as its caches are in use. The peer leaves the mesh when
-/// [`leave`](Mesh::leave) is called, or in the background when the last handle is dropped. Its
-/// caches then reject writes and receive no invalidations, so they can serve stale values.
+/// The peer stays in the mesh until [`leave`](Mesh::leave) is called or its last handle is dropped.
+/// Caches, replicated namespaces, watches and gateways all count as handles, so you can drop the
+/// `Mesh` and keep using them. Call `leave` before the process exits: after the last drop the peer
+/// leaves in the background, and an exit can cut that short.
 ///
 /// # Logging
 ///
@@ -83,9 +86,9 @@ struct Inner {
     registry: Arc<Registry>,
     publisher: Publisher,
     /// None in a standalone mesh.
-    running: Option<Running>,
+    running: Option<Arc<Running>>,
     started_at: Instant,
-    name: String,
+    profile: Profile,
     readiness: Readiness,
     operations: Mutex<OperationStats>,
 }
@@ -139,12 +142,14 @@ impl Mesh {
         registry: Arc<Registry>,
         hasher: KeyHasher,
         cluster: ClusterName,
-        name: String,
+        profile: Profile,
         readiness: Readiness,
     ) -> Self {
         let started_at = Instant::now();
         let queue = running.as_ref().map(|running| Arc::clone(&running.shared.queue));
-        let publisher = Publisher::new(queue, hasher.clone());
+        let running = running.map(Arc::new);
+        let membership = running.clone().map(|running| running as Membership);
+        let publisher = Publisher::new(queue, hasher.clone()).with_membership(membership);
         let inner = Inner {
             cluster,
             hasher,
@@ -152,7 +157,7 @@ impl Mesh {
             publisher,
             running,
             started_at,
-            name,
+            profile,
             readiness,
             operations: Mutex::default(),
         };
@@ -162,13 +167,13 @@ impl Mesh {
     /// Returns the cache for `namespace`, creating it with default settings if necessary.
     ///
     /// A namespace is a named cache. Invalidations apply to the namespace of the same name on every
-    /// peer. Repeated calls return handles to the same cache. Use
+    /// peer. Repeated calls return handles to the same cache, whatever its settings. Use
     /// [`cache_builder`](Self::cache_builder) to set a capacity or a time to live.
     ///
     /// # Errors
     ///
     /// Returns a [`CacheError`] if the name is invalid or the namespace is already in use with a
-    /// different value type.
+    /// different value type, as a local cache or as a replicated namespace.
     pub fn cache<V>(&self, namespace: &str) -> Result<Cache<V>, CacheError>
     where
         V: Clone + Send + Sync + 'static,
@@ -290,7 +295,7 @@ impl Mesh {
     /// After a name conflict, the peer's current name in [`Status::name`] differs from this one.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.inner.name
+        &self.inner.profile.name
     }
 
     /// Returns all known members, including this peer, sorted by name.
@@ -315,7 +320,8 @@ impl Mesh {
         let mut warnings = status.warnings;
         warnings.extend(self.inner.registry.warnings());
         warnings.extend(log::warning());
-        if self.inner.running.as_ref().is_some_and(Running::has_failed) {
+        warnings.extend(self.inner.profile.warning.clone());
+        if self.inner.running.as_deref().is_some_and(Running::has_failed) {
             warnings.insert(0, LOOP_FAILED.to_owned());
         }
         let joined = status.joined && running;
@@ -327,7 +333,7 @@ impl Mesh {
     /// Always `true` in a standalone mesh. This is much cheaper than [`status`](Mesh::status).
     #[must_use]
     pub fn is_running(&self) -> bool {
-        !self.inner.running.as_ref().is_some_and(Running::is_stopped)
+        !self.inner.running.as_deref().is_some_and(Running::is_stopped)
     }
 
     /// Returns a snapshot of this peer's metrics.
@@ -497,7 +503,7 @@ impl Mesh {
     pub async fn wait_for(&self, mut done: impl FnMut(&Status) -> bool) -> Option<Status> {
         self.refresh().await;
         loop {
-            let running = self.inner.running.as_ref();
+            let running = self.inner.running.as_deref();
             let changed = running.and_then(Running::view_changed);
             let status = self.status();
             if done(&status) {
@@ -549,7 +555,9 @@ impl Mesh {
     fn standalone_status(&self) -> Status {
         let uptime = self.inner.started_at.elapsed().as_millis();
         Status {
-            name: self.inner.name.clone(),
+            name: self.inner.profile.name.clone(),
+            region: self.inner.profile.region.to_string(),
+            zone: self.inner.profile.zone.to_string(),
             cluster: self.inner.cluster.to_string(),
             joined: true,
             uptime_ms: u64::try_from(uptime).unwrap_or(u64::MAX),
@@ -579,7 +587,8 @@ impl Mesh {
     /// nothing. See `docs/guide/watching.md`.
     #[doc(alias = "subscribe")]
     pub async fn watch(&self, filter: WatchFilter) -> Watch {
-        Watch::begin(self.watchers().cloned(), filter, &self.inner.hasher).await
+        let watch = Watch::begin(self.watchers().cloned(), filter, &self.inner.hasher).await;
+        watch.with_membership(self.membership())
     }
 
     /// Subscribes to all records from now on, as unfiltered batches in the order they are applied.
@@ -588,7 +597,11 @@ impl Mesh {
     /// order or recover batches that a slow reader missed. See [`BatchWatch`].
     #[must_use]
     pub fn watch_batches(&self) -> BatchWatch {
-        BatchWatch::new(self.watchers().cloned())
+        BatchWatch::new(self.watchers().cloned()).with_membership(self.membership())
+    }
+
+    fn membership(&self) -> Option<Membership> {
+        self.inner.running.clone().map(|running| running as Membership)
     }
 
     /// What watchers share with the loop, if there is one.
@@ -603,9 +616,9 @@ impl Mesh {
     /// them, announces its departure and stops. The call takes at most three seconds, even if the
     /// peer's first records are still waiting for the members to learn of its stream.
     ///
-    /// Afterwards, writes are rejected and the caches receive no invalidations, so their entries
-    /// can become stale. A program that keeps reading should set
-    /// [`max_staleness`](CacheBuilder::max_staleness).
+    /// Afterwards, writes are rejected, caches are empty and store nothing, and reads of replicated
+    /// namespaces fail. Save any snapshots first. [Local](CacheBuilder::local) caches are not
+    /// affected, and in a standalone mesh everything keeps working.
     #[doc(alias("shutdown", "close"))]
     pub async fn leave(&self) -> LeaveReport {
         let begun = Instant::now();
@@ -619,18 +632,4 @@ impl Mesh {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn the_loop_is_not_asked_for_what_is_young_enough() {
-        let mesh =
-            Mesh::builder("young").bind(([127, 0, 0, 1], 0).into()).start().await.expect("up");
-        let before = mesh.view().expect("it has a loop");
-        assert!(mesh.refresh_older(Duration::MAX).now_or_never().is_some(), "nothing to wait for");
-        mesh.refresh_older(Duration::ZERO).await;
-        assert!(!Arc::ptr_eq(&before, &mesh.view().expect("it has a loop")), "this is another");
-    }
-}
+mod tests;

@@ -55,6 +55,7 @@ pub(crate) struct Buffers {
 }
 
 /// An error from opening or binding a UDP socket. No socket is left open.
+// The messages include their cause. Spelling it `r#source` keeps `Error::source` from repeating it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
@@ -88,7 +89,7 @@ pub enum BindError {
         /// The operation that failed, such as `open` or `bind`.
         step: &'static str,
         /// The underlying I/O error.
-        source: io::Error,
+        r#source: io::Error,
     },
 }
 

@@ -48,6 +48,7 @@ impl Interface {
 }
 
 /// An error from determining the address to advertise to other peers.
+// The messages include their cause. Spelling it `r#source` keeps `Error::source` from repeating it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdvertiseError {
@@ -71,7 +72,7 @@ pub enum AdvertiseError {
         /// The bound address.
         bind: SocketAddr,
         /// The underlying I/O error.
-        source: io::Error,
+        r#source: io::Error,
     },
 }
 

@@ -23,11 +23,16 @@ use super::{
 use crate::log;
 
 /// An error from joining a multicast group. The group is not joined, and unicast is unaffected.
+// The messages include their cause. Spelling it `r#source` keeps `Error::source` from repeating it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MulticastError {
     /// The address is not a multicast address, or its port is 0.
-    #[error("{group} is not a multicast address (239.0.0.0/8 and ff15::/16 are for private use)")]
+    #[error("{group} {}", if group.ip().is_multicast() {
+        "has port 0, but all peers must use the same fixed multicast port, such as 7947"
+    } else {
+        "is not a multicast address (239.0.0.0/8 and ff15::/16 are for private use)"
+    })]
     NotAGroup {
         /// The rejected address.
         group: SocketAddr,
@@ -48,7 +53,7 @@ pub enum MulticastError {
         /// The requested group.
         group: SocketAddr,
         /// The underlying I/O error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// The multicast socket could not be opened.
     #[error("cannot join {group}: {source}")]
@@ -56,7 +61,7 @@ pub enum MulticastError {
         /// The requested group.
         group: SocketAddr,
         /// The underlying error.
-        source: BindError,
+        r#source: BindError,
     },
     /// The operating system refused to join the group on an interface.
     #[error("cannot join {group} on interface {interface}: {source}")]
@@ -66,7 +71,7 @@ pub enum MulticastError {
         /// The name of the interface.
         interface: String,
         /// The underlying I/O error.
-        source: io::Error,
+        r#source: io::Error,
     },
 }
 

@@ -98,6 +98,7 @@ pub struct KnownRegion {
 #[derive(Clone)]
 pub struct RegionHorizon {
     pub(crate) horizon: Arc<Horizon>,
+    names: Vec<String>,
     mesh: Mesh,
 }
 
@@ -140,9 +141,10 @@ impl Regions {
         let regions: Vec<Label> =
             regions.into_iter().map(Into::into).map(label).collect::<Result<_, _>>()?;
         let horizon = Arc::new(Horizon::unproven());
+        let names = regions.iter().map(ToString::to_string).collect();
         let follows = self.clone().follow(regions, Arc::downgrade(&horizon));
         self.runtime.spawn(follows);
-        Ok(RegionHorizon { horizon, mesh: self.mesh.clone() })
+        Ok(RegionHorizon { horizon, names, mesh: self.mesh.clone() })
     }
 
     /// Waits until the writes covered by another region's consistency token have arrived here.
@@ -317,7 +319,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// loaded less than `max` ago, or every record published more than `max` ago, both here and in
     /// `regions`, is known to be applied.
     pub fn max_staleness_across(self, regions: &RegionHorizon, max: Duration) -> Self {
-        self.bounded_by(Arc::clone(&regions.horizon), max)
+        self.bounded_by(Arc::clone(&regions.horizon), regions.names.clone(), max)
     }
 }
 

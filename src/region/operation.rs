@@ -91,8 +91,8 @@ pub enum OperationError {
     },
     /// Publishing the write or issuing its ID failed.
     ///
-    /// As with [`Invalidate::token`], [`PublishError::Backpressure`] and [`PublishError::Closed`]
-    /// can concern the ID alone, after the invalidation has taken effect.
+    /// The call published nothing, unless the error is [`PublishError::Incomplete`] or
+    /// [`PublishError::NoToken`].
     #[error(transparent)]
     Publish(#[from] PublishError),
     /// The timeout expired before enough regions reached the stage. Contains the progress so far.
@@ -153,7 +153,7 @@ impl<'a, K: AsRef<[u8]> + Send + 'a> Invalidate<'a, K> {
         let refusal = self.refusal();
         let id = Box::pin(async move {
             self.await?;
-            regions.id().await
+            regions.id().await.map_err(|_| PublishError::NoToken.into())
         });
         Wait {
             id,
@@ -406,8 +406,7 @@ impl Wait<'_> {
         let Self { regions, mut id, refusal, namespace, stage, quorum, patience, .. } = self;
         let (until, wanted) =
             (Instant::now() + patience.min(PATIENCE_MAX), quorum.unwrap_or(awaited.len()));
-        let published = timeout_at(until, &mut id).await.inspect_err(|_| refusal.set());
-        let id = published.map_err(|_| PublishError::Backpressure)??;
+        let id = timeout_at(until, &mut id).await.map_err(|_| refusal.time_out())??;
         let mut all: BTreeMap<_, _> =
             awaited.into_iter().map(|region| (region, Progress::at(Stage::Sent))).collect();
         let pursued = FuturesUnordered::new();

@@ -228,6 +228,8 @@ impl EventLoop {
             self.note_member(moment, event);
         }
         if let Some(confirmed) = self.io.left.take() {
+            // The other peers stop sending to this one as soon as they see its goodbye.
+            self.shared.registry.stop();
             self.confirmed = confirmed;
             let alone = self.peer.node.live_members() == 0;
             let last = moment.at + if alone { Duration::ZERO } else { GOODBYE };

@@ -97,8 +97,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The loop has ended: who publishes, asks for a token or watches is told. Once.
+    /// Stops the caches and notifies publishers, token requests and watchers. Idempotent.
     fn end(&self) {
+        // First, so that a caller who sees that the loop has ended finds the caches empty.
+        self.registry.stop();
         if self.stopped.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -127,10 +129,10 @@ impl Drop for End {
 }
 
 /// What there is to say of a loop that panicked.
-pub(crate) const LOOP_FAILED: &str = "the mesh's event loop has failed: this peer receives no \
-                                      invalidations and rejects writes; restart the process";
+pub(crate) const LOOP_FAILED: &str = "the mesh's event loop has failed: this peer caches nothing \
+                                      and rejects writes; restart the process";
 
-/// A running loop.
+/// A running event loop. Dropping it makes the peer leave the mesh in the background.
 pub(crate) struct Running {
     pub(crate) shared: Arc<Shared>,
     commands: mpsc::Sender<Command>,

@@ -75,10 +75,10 @@ pub enum StartError {
     Fact(#[from] InvalidFact),
     /// The operating system's random number generator failed.
     #[error("cannot get random bytes from the operating system: {0}")]
-    Random(#[source] io::Error),
+    Random(io::Error),
     /// A background thread could not be started.
     #[error("cannot start the mesh's thread: {0}")]
-    Thread(#[source] io::Error),
+    Thread(io::Error),
 }
 
 /// Bytes from the system's generator.

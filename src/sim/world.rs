@@ -246,7 +246,7 @@ impl Sim {
     {
         let process = &self.processes[at.0];
         let registry = Arc::clone(&process.registry);
-        CacheBuilder::new(name, registry, process.publisher.clone()).capacity(10_000)
+        CacheBuilder::new(name, registry, process.publisher.clone()).default_capacity(10_000)
     }
 
     /// What a peer has published and not numbered yet.

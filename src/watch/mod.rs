@@ -165,11 +165,17 @@ fn receive(told: &mut broadcast::Receiver<Option<WatchBatch>>) -> Option<Option<
 pub struct BatchWatch {
     /// `None` once the mesh was left.
     batches: Option<Batches>,
+    _membership: Option<Arc<dyn Send + Sync>>,
 }
 
 impl BatchWatch {
     pub(crate) fn new(channel: Option<Arc<Channel>>) -> Self {
-        Self { batches: channel.and_then(Batches::subscribe) }
+        Self { batches: channel.and_then(Batches::subscribe), _membership: None }
+    }
+
+    /// Makes this subscription keep the peer in the mesh.
+    pub(crate) fn with_membership(self, membership: Option<Arc<dyn Send + Sync>>) -> Self {
+        Self { _membership: membership, ..self }
     }
 
     /// The next batch, if there is one by now. Nobody is woken for later ones.
@@ -197,6 +203,8 @@ impl BatchWatch {
 /// [`WatchEvent::Lagged`]. Records that follow a lost one are therefore delayed until it has been
 /// repaired or declared unrecoverable. There is no ordering between different origins.
 ///
+/// A watch keeps its peer in the mesh until it is dropped or [`leave`](crate::Mesh::leave) is called.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -217,6 +225,7 @@ pub struct Watch {
     order: Order,
     /// `None` once the mesh was left.
     source: Option<Source>,
+    _membership: Option<Arc<dyn Send + Sync>>,
 }
 
 /// Where a watcher has it from.
@@ -236,11 +245,16 @@ impl Watch {
         // Before it asks: what comes between the two is told twice, and dropped once.
         let batches = channel.and_then(Batches::subscribe);
         let source = batches.map(|batches| Source { batches, asked: None });
-        let mut watch = Self { order: Order::new(filter, hasher), source };
+        let mut watch = Self { order: Order::new(filter, hasher), source, _membership: None };
         // It asks, and takes the answer.
         watch.go_on().await;
         watch.go_on().await;
         watch
+    }
+
+    /// Makes this subscription keep the peer in the mesh.
+    pub(crate) fn with_membership(self, membership: Option<Arc<dyn Send + Sync>>) -> Self {
+        Self { _membership: membership, ..self }
     }
 
     /// Waits for the next event that matches the filter.

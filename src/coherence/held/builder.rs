@@ -21,6 +21,7 @@ use super::snapshot::{Noted, restore};
 use super::space::{Space, Standing};
 use super::write::Place;
 use crate::coherence::builder::CacheBuilder;
+use crate::coherence::config::{Reopened, ReplicaConfig};
 use crate::coherence::publisher::Publisher;
 use crate::coherence::registry::Registry;
 
@@ -46,8 +47,8 @@ pub struct ReplicatedBuilder<V> {
     name: String,
     codec: Arc<dyn Codec<V>>,
     merge: Merge<V>,
-    limit: usize,
-    ready_values: usize,
+    limit: Option<usize>,
+    ready_values: Option<usize>,
     history: Option<(usize, usize)>,
     restored: Option<PathBuf>,
     registry: Arc<Registry>,
@@ -61,13 +62,12 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         registry: Arc<Registry>,
         publisher: Publisher,
     ) -> Self {
-        let (limit, ready_values) = (LIMIT_BYTES_DEFAULT, READY_VALUES_DEFAULT);
         Self {
             name: name.to_owned(),
             codec,
             merge: Merge::Newest,
-            limit,
-            ready_values,
+            limit: None,
+            ready_values: None,
             history: None,
             restored: None,
             registry,
@@ -133,7 +133,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// Use the same limit on all peers: opening fails with [`ReplicatedError::Limit`] if a running
     /// replica has a higher one. To raise the limit, reopen the namespace on one peer at a time.
     pub const fn limit_bytes(mut self, limit: usize) -> Self {
-        self.limit = limit;
+        self.limit = Some(limit);
         self
     }
 
@@ -141,7 +141,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     ///
     /// Values are stored encoded, so reading one that is not in this cache decodes it first.
     pub const fn ready_values(mut self, values: usize) -> Self {
-        self.ready_values = values;
+        self.ready_values = Some(values);
         self
     }
 
@@ -168,14 +168,15 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// Opens the namespace and waits until this peer has copied the values of the other replicas.
     ///
     /// The first peer to open a namespace waits a few seconds to establish that there are no other
-    /// replicas. If the namespace is already open in this mesh, the new handle shares it and the
-    /// settings of this builder have no effect.
+    /// replicas. If the namespace is already open in this mesh, the new handle shares it. Settings
+    /// that this builder leaves unset are then inherited, and those that it sets must match.
     ///
     /// # Errors
     ///
     /// The namespace is not opened after any of these errors:
     ///
-    /// - [`ReplicatedError::Namespace`] if the name is invalid or a cache uses it.
+    /// - [`ReplicatedError::Namespace`] if the name is invalid, a cache uses it, or it is already
+    ///   open in this mesh with different settings.
     /// - [`ReplicatedError::NameLength`] if the codec or merge name is empty or too long.
     /// - [`ReplicatedError::Terms`] if another replica uses a different codec or merge function.
     /// - [`ReplicatedError::Limit`] if another replica has a higher size limit.
@@ -244,10 +245,12 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         let terms = self.terms()?;
         let Self { name, codec, merge, limit, ready_values, history, .. } = self;
         let Self { restored, registry, publisher, .. } = self;
+        let config = ReplicaConfig { history, restore: restored.clone() };
         let history = history.filter(|_| matches!(merge, Merge::Newest));
         let history = history.map(|(versions, bytes)| History::new(versions.max(1), bytes));
         let builder = CacheBuilder::new(&name, Arc::clone(&registry), publisher.clone());
-        let ready = builder.capacity(ready_values).build()?;
+        let ready =
+            builder.default_capacity(READY_VALUES_DEFAULT).replica(ready_values, config).build()?;
         let (is_alone, map) = (!publisher.has_queue(), Map::new(history));
         let mut noted = Noted::default();
         if let Some(path) = restored.filter(|path| path.exists()) {
@@ -259,7 +262,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         let make = || Space {
             name: ready.name().clone(),
             terms: terms.clone(),
-            limit,
+            limit: limit.unwrap_or(LIMIT_BYTES_DEFAULT),
             map,
             standing: watch::Sender::new(standing),
             holders: 0.into(),
@@ -279,6 +282,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             let (peer, theirs) = ("this process".to_owned(), opened.space.terms.clone());
             return Err(ReplicatedError::Terms { peer, theirs, ours: terms });
         }
+        Reopened(&name).check("limit_bytes", Some(opened.space.limit), limit)?;
         publisher.wake();
         let place = Place { opened, publisher, registry };
         Ok(Arc::new(Inner { ready, codec, merge, place }))

@@ -16,7 +16,8 @@ use crate::coherence::error::{CacheError, PublishError};
 #[doc(alias = "HeldError")]
 #[non_exhaustive]
 pub enum ReplicatedError {
-    /// The namespace was not opened because its name is invalid or a cache in this mesh uses it.
+    /// The namespace was not opened because its name is invalid, a cache in this mesh uses it, or
+    /// it is already open with different settings.
     #[error(transparent)]
     Namespace(#[from] CacheError),
     /// The namespace was not opened because the codec or merge name is empty or too long.
@@ -122,7 +123,6 @@ pub enum ReplicatedError {
         /// The path of the snapshot file.
         path: PathBuf,
         /// The reason the file could not be read.
-        #[source]
         error: io::Error,
     },
     /// The time to live is too long. Nothing was changed.

@@ -247,6 +247,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Same as [`get`](Self::get).
     pub fn history(&self, key: impl AsRef<[u8]>) -> Result<Vec<Past<V>>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
+        inner.check_running()?;
         let history = inner.place.map()?.history();
         let versions = history.map(|history| history.of(inner.place.publisher.hash(key).0, key));
         let read = |entry: &Entry| {
@@ -289,7 +290,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     ///
     /// # Errors
     ///
-    /// Returns [`ReplicatedError::Over`] if called in a forked child process.
+    /// Returns [`ReplicatedError::Over`] if the mesh has shut down, or in a forked child process.
     pub fn meta(&self, key: impl AsRef<[u8]>) -> Result<Option<ReplicatedMeta>, ReplicatedError> {
         let entries = self.inner.find(key.as_ref())?;
         Ok(ReplicatedMeta::of(&entries, self.inner.place.now()))
@@ -376,7 +377,8 @@ type Page<V> = Vec<(Vec<u8>, Result<V, ReplicatedError>)>;
 
 /// An iterator over batches of keys and values, returned by [`Replicated::pages`].
 ///
-/// Each value is a `Result`, so a value that cannot be decoded does not end the iteration.
+/// Each value is a `Result`, so a value that cannot be decoded does not end the iteration. Once the
+/// mesh has shut down, every value is [`ReplicatedError::Over`].
 pub struct Pages<V: Clone + Send + Sync + 'static> {
     inner: Arc<Inner<V>>,
     prefix: Box<[u8]>,
@@ -400,7 +402,7 @@ impl<V: Clone + Send + Sync + 'static> Iterator for Pages<V> {
             *leaf += 1;
         }
         let read = |entries: Vec<Entry>| {
-            let value = inner.read(&entries).transpose()?;
+            let value = inner.check_running().and_then(|()| inner.read(&entries)).transpose()?;
             Some((entries[0].key().to_vec(), value))
         };
         Some(found.into_iter().filter_map(read).collect())
@@ -414,8 +416,14 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Pages<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Inner<V> {
-    /// What is there of a key.
+    /// Fails once the mesh has shut down, because the replica then misses other peers' writes.
+    pub(super) fn check_running(&self) -> Result<(), ReplicatedError> {
+        if self.place.registry.is_stopped() { Err(ReplicatedError::Over) } else { Ok(()) }
+    }
+
+    /// Returns the entries of a key.
     fn find(&self, key: &[u8]) -> Result<Vec<Entry>, ReplicatedError> {
+        self.check_running()?;
         let (map, hash) = (self.place.map()?, self.place.publisher.hash(key).0);
         Ok(map.all((hash, hash), key, self.place.now()))
     }

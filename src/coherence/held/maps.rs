@@ -116,6 +116,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
     }
 
     fn find(&self, key: &[u8], hashes: (u64, u64)) -> Result<Vec<Entry>, ReplicatedError> {
+        self.inner.check_running()?;
         let place = &self.inner.place;
         let entries = place.map()?.all(hashes, key, place.now());
         if entries.is_empty() {

@@ -4,66 +4,82 @@
 //! normal queue, the queue's reserve, and then one flush of the whole namespace, which covers any
 //! number of dropped invalidations.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
 use super::Invalidate;
-use super::request::Request;
+use super::request::{Request, Target};
 use crate::coherence::error::PublishError;
 use crate::coherence::publishing::Portion;
 
-/// What dropping a request does.
-pub(super) enum OnDrop {
-    Publish,
-    PublishUnless(Refusal),
-    /// The caller has the result, or has opted out.
-    Nothing,
-}
-
-/// Set by a call that wraps an invalidation when it tells its caller that nothing was published.
+/// Links an invalidation to a call that wraps it, such as a wait for acknowledgements.
+///
+/// The wrapper sets it when it tells its caller that publishing failed, so that dropping the
+/// invalidation publishes nothing more.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Refusal(Arc<AtomicBool>);
+pub(crate) struct Refusal(Arc<Link>);
+
+#[derive(Debug, Default)]
+struct Link {
+    is_refused: AtomicBool,
+    /// Once the invalidation has had an effect, the error that describes it.
+    effect: Mutex<Option<PublishError>>,
+}
 
 impl Refusal {
     pub(crate) fn set(&self) {
         // Relaxed: the wrapping call owns the request, and ownership orders this before the drop.
-        self.0.store(true, Relaxed);
+        self.0.is_refused.store(true, Relaxed);
     }
 
     /// Sets the flag if `check` failed, and clears it otherwise: the caller may have relaxed its
     /// requirements after an earlier failure.
     pub(crate) fn follow<T, E>(&self, check: Result<T, E>) -> Result<T, E> {
-        self.0.store(check.is_err(), Relaxed);
+        self.0.is_refused.store(check.is_err(), Relaxed);
         check
     }
-}
 
-impl OnDrop {
-    pub(super) fn refusal(&mut self) -> Refusal {
-        let refusal = Refusal::default();
-        if !matches!(self, Self::Nothing) {
-            *self = Self::PublishUnless(refusal.clone());
-        }
-        refusal
+    /// Sets the flag after a timeout, and returns the error that says how much was published.
+    pub(crate) fn time_out(&self) -> PublishError {
+        self.set();
+        self.effect().clone().unwrap_or(PublishError::Backpressure)
+    }
+
+    fn effect(&self) -> MutexGuard<'_, Option<PublishError>> {
+        self.0.effect.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Request<'_> {
     #[inline]
     fn drop(&mut self) {
-        match &self.on_drop {
-            OnDrop::Nothing => {}
-            OnDrop::PublishUnless(refusal) if refusal.0.load(Relaxed) => {}
-            OnDrop::Publish | OnDrop::PublishUnless(_) => self.complete(),
+        let is_refused = |refusal: &Refusal| refusal.0.is_refused.load(Relaxed);
+        if self.publishes_on_drop && !self.refusal.as_ref().is_some_and(is_refused) {
+            self.complete();
         }
     }
 }
 
 impl Request<'_> {
+    /// Makes one attempt for a caller that retries after [`PublishError::Backpressure`].
+    #[inline]
+    pub(super) fn advance(&mut self, portion: Portion) -> Result<(), PublishError> {
+        let result = self.attempt(portion);
+        if let Some(refusal) = &self.refusal {
+            *refusal.effect() =
+                if result.is_ok() { Some(PublishError::NoToken) } else { self.incomplete() };
+        }
+        if matches!(result, Err(PublishError::Backpressure)) {
+            return result;
+        }
+        self.publishes_on_drop = false;
+        result.map_err(|error| self.incomplete().unwrap_or(error))
+    }
+
     #[cold]
     fn complete(&mut self) {
         let Err(error) = self.publish_without_waiting() else { return };
@@ -90,14 +106,21 @@ impl Request<'_> {
             Err(PublishError::Backpressure) => {}
             result => return result,
         }
-        let flushed = self.target.within(|space, cache| {
+        self.target.flush_for_dropped()
+    }
+}
+
+impl Target<'_> {
+    /// Invalidates the whole namespace in place of a dropped call that did not fit in the reserve.
+    pub(in crate::coherence) fn flush_for_dropped(self) -> Result<(), PublishError> {
+        let flushed = self.within(|space, cache| {
             if let Some(cache) = cache {
                 cache.apply_text(false, RecordKind::Namespace, &[]);
             }
-            self.target.publisher.push_flush(space.broad_record(RecordKind::Namespace, None))
+            self.publisher.push_flush(space.broad_record(RecordKind::Namespace, None))
         });
         match flushed {
-            Err(PublishError::Backpressure) => Invalidate::all(self.target).blocking(),
+            Err(PublishError::Backpressure) => Invalidate::all(self).blocking(),
             result => result,
         }
     }

@@ -14,7 +14,7 @@ use weft_proto::limits::TARGETS_MAX;
 use weft_proto::wire::note::{Note, Priority, Targets};
 use weft_proto::wire::record::RecordKind;
 
-use super::dropped::OnDrop;
+use super::dropped::Refusal;
 use crate::coherence::error::{PublishError, check_key, check_reason, check_tag};
 use crate::coherence::publisher::Publisher;
 use crate::coherence::publishing::Portion;
@@ -30,7 +30,9 @@ pub(super) struct Request<'a> {
     pub(super) target: Target<'a>,
     what: What,
     pub(super) options: Options,
-    pub(super) on_drop: OnDrop,
+    /// Cleared once the caller has the result, or has opted out.
+    pub(super) publishes_on_drop: bool,
+    pub(super) refusal: Option<Refusal>,
 }
 
 /// The namespace to invalidate, and the mesh it belongs to.
@@ -72,7 +74,13 @@ impl<'a> Request<'a> {
     #[inline]
     pub(super) fn new(target: Target<'a>, what: What) -> Self {
         let options = Options { note: trace::note(), ..Options::default() };
-        Self { target, what, options, on_drop: OnDrop::Publish }
+        Self { target, what, options, publishes_on_drop: true, refusal: None }
+    }
+
+    /// Returns the error for a request that stops now, if it has already published some keys.
+    pub(super) fn incomplete(&self) -> Option<PublishError> {
+        let What::Keys(published @ 1.., keys) = &self.what else { return None };
+        Some(PublishError::Incomplete { published: *published, total: keys.len() })
     }
 
     pub(super) fn check(&self) -> Result<(), PublishError> {
@@ -233,7 +241,7 @@ impl Options {
 }
 
 impl Target<'_> {
-    pub(super) fn namespace(&self) -> &str {
+    pub(in crate::coherence) fn namespace(&self) -> &str {
         match self.space {
             Named::Cache(_, space) => space.name.as_str(),
             Named::Name(name) => name,

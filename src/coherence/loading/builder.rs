@@ -1,39 +1,59 @@
 //! Configuration of a loading cache.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
+use weft_proto::time::unslewed;
 
 use super::failures::Failures;
 use super::loader::{AnyLoader, Loader};
 use super::others::Others;
 use super::{Loading, LoadingCache};
 use crate::coherence::builder::CacheBuilder;
+use crate::coherence::config::Reopened;
 use crate::coherence::error::CacheError;
 use crate::coherence::held::Codec;
 
-/// How long a load may take, and how long a source that failed is left alone, unless configured.
+/// The default for [`LoadingBuilder::hard_timeout`].
 const HARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The default for [`LoadingBuilder::retry_after`].
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How values are loaded.
-#[derive(Debug)]
+/// The settings and load slots that all loading caches of one namespace share.
 pub(super) struct Terms<V> {
     pub(super) soft_timeout: Option<Duration>,
     pub(super) hard_timeout: Duration,
     pub(super) retry_after: Duration,
     pub(super) refresh_ahead: Option<f32>,
     pub(super) negative: Option<Negative<V>>,
+    max_loads: usize,
+    pub(super) permits: Semaphore,
+    /// Set with `once_per_cluster`.
+    pub(super) others: Option<Others<V>>,
 }
 
-/// Values that say that there is none, and how long these are kept.
-#[derive(Debug)]
+/// Negative caching: recognises values that mean "not found", and gives their time to live.
 pub(super) struct Negative<V> {
     pub(super) is_none: fn(&V) -> bool,
     pub(super) ttl: Duration,
+}
+
+/// Exists while the application has a loading cache for the namespace. Tasks do not keep it alive.
+pub(in crate::coherence) struct OpenLoader<V> {
+    terms: Arc<Terms<V>>,
+    /// The task that answers other peers. Its requests in progress hold cache handles, which must
+    /// not keep the peer in the mesh after the application has dropped its own.
+    responder: OnceLock<AbortHandle>,
+}
+
+impl<V> Drop for OpenLoader<V> {
+    fn drop(&mut self) {
+        self.responder.get().into_iter().for_each(AbortHandle::abort);
+    }
 }
 
 /// Configures a [`LoadingCache`]. Created by [`CacheBuilder::loader`].
@@ -41,8 +61,12 @@ pub(super) struct Negative<V> {
 pub struct LoadingBuilder<V> {
     cache: CacheBuilder<V>,
     loader: Box<dyn AnyLoader<V>>,
-    terms: Terms<V>,
-    max_loads: usize,
+    max_loads: Option<usize>,
+    soft_timeout: Option<Duration>,
+    hard_timeout: Option<Duration>,
+    retry_after: Option<Duration>,
+    refresh_ahead: Option<f32>,
+    negative: Option<Negative<V>>,
     codec: Option<Box<dyn Codec<V>>>,
 }
 
@@ -52,11 +76,17 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// A loading cache requires a tokio runtime.
     #[doc(alias = "read_through")]
     pub fn loader(self, loader: impl Loader<V>) -> LoadingBuilder<V> {
-        let (soft_timeout, refresh_ahead, negative) = (None, None, None);
-        let (hard_timeout, retry_after) = (HARD_TIMEOUT, RETRY_AFTER);
-        let terms = Terms { soft_timeout, hard_timeout, retry_after, refresh_ahead, negative };
-        let max_loads = Semaphore::MAX_PERMITS;
-        LoadingBuilder { cache: self, loader: Box::new(loader), terms, max_loads, codec: None }
+        LoadingBuilder {
+            cache: self,
+            loader: Box::new(loader),
+            max_loads: None,
+            soft_timeout: None,
+            hard_timeout: None,
+            retry_after: None,
+            refresh_ahead: None,
+            negative: None,
+            codec: None,
+        }
     }
 }
 
@@ -69,7 +99,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// A loader that fetches other keys of this cache keeps its slot while it waits. If such
     /// loaders occupy all slots, they block until they time out.
     pub const fn max_loads(mut self, loads: usize) -> Self {
-        self.max_loads = loads;
+        self.max_loads = Some(loads);
         self
     }
 
@@ -78,7 +108,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// The load continues and caches its result. By default, callers wait for the load to finish.
     /// See [`grace`](CacheBuilder::grace) for keeping stale values.
     pub const fn soft_timeout(mut self, timeout: Duration) -> Self {
-        self.terms.soft_timeout = Some(timeout);
+        self.soft_timeout = Some(timeout);
         self
     }
 
@@ -87,8 +117,11 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// A load that exceeds it is cancelled. Its callers get a stale value if there is one, and
     /// otherwise [`FetchError::TimedOut`](crate::FetchError::TimedOut), or
     /// [`FetchError::Busy`](crate::FetchError::Busy) if the load never got a slot.
+    ///
+    /// With [`once_per_cluster`](Self::once_per_cluster), a peer that takes over a load has the
+    /// full time again.
     pub const fn hard_timeout(mut self, timeout: Duration) -> Self {
-        self.terms.hard_timeout = timeout;
+        self.hard_timeout = Some(timeout);
         self
     }
 
@@ -98,7 +131,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// A failing source gets one request per key in this interval. Keys without a stale value are
     /// retried on the next fetch.
     pub const fn retry_after(mut self, time: Duration) -> Self {
-        self.terms.retry_after = time;
+        self.retry_after = Some(time);
         self
     }
 
@@ -108,7 +141,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// reload and returns the current value at once, so callers of frequently read keys do not wait
     /// for loads.
     pub const fn refresh_ahead(mut self, part: f32) -> Self {
-        self.terms.refresh_ahead = Some(part);
+        self.refresh_ahead = Some(part);
         self
     }
 
@@ -141,10 +174,11 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// - Errors reach other peers as text. For [`retry_after`](Self::retry_after) after a failure,
     ///   their requests for the key fail without a new load.
     /// - Keys are loaded individually; [`Loader::load_many`] is not used.
-    /// - A peer waits for others for at most half the [hard timeout](Self::hard_timeout) and then
-    ///   loads the key itself, so set that timeout above twice the time of the slowest load.
-    /// - If a process builds several such caches for one namespace, the last one serves other
-    ///   peers.
+    /// - If the load exceeds the [hard timeout](Self::hard_timeout), the fetch fails on every peer
+    ///   that waits for it. These peers then avoid the loading peer for ten seconds.
+    /// - A peer that is live but has not responded a second after the hard timeout is treated like
+    ///   one that died. After two such peers, the requester loads the key itself, so a fetch can
+    ///   take about three times the hard timeout.
     #[doc(alias("single_flight", "stampede"))]
     pub fn once_per_cluster(mut self, codec: impl Codec<V>) -> Self {
         self.codec = Some(Box::new(codec));
@@ -153,27 +187,75 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
 
     /// Builds the cache. Call this inside a tokio runtime with timers enabled; loads run there.
     ///
+    /// If the namespace already has a loading cache in this mesh, the two share their entries,
+    /// settings, load slots and loads in flight. Settings that this builder leaves unset are
+    /// inherited, and those that it sets must match. Loaders are not compared: each cache starts
+    /// loads with its own, and the first one serves other peers.
+    ///
     /// # Errors
     ///
     /// - [`CacheError::NoRuntime`] if called outside a tokio runtime.
     /// - [`CacheError::MaxLoads`] if [`max_loads`](Self::max_loads) is out of range.
     /// - [`CacheError::RefreshAhead`] if the refresh fraction is not between 0 and 1.
+    /// - [`CacheError::SettingMismatch`] if the namespace is already open with other settings.
     /// - Any error of [`CacheBuilder::build`].
     pub fn build(self) -> Result<LoadingCache<V>, CacheError> {
-        let Self { cache, loader, terms, max_loads, codec } = self;
+        let Self { max_loads, soft_timeout, hard_timeout, retry_after, refresh_ahead, .. } = self;
         let runtime = Handle::try_current().map_err(|_| CacheError::NoRuntime)?;
-        if !(1..=Semaphore::MAX_PERMITS).contains(&max_loads) {
-            return Err(CacheError::MaxLoads { max_loads });
+        let slots = max_loads.unwrap_or(Semaphore::MAX_PERMITS);
+        if !(1..=Semaphore::MAX_PERMITS).contains(&slots) {
+            return Err(CacheError::MaxLoads { max_loads: slots });
         }
-        if let Some(part) = terms.refresh_ahead.filter(|part| !(0.0..=1.0).contains(part)) {
+        if let Some(part) = refresh_ahead.filter(|part| !(0.0..=1.0).contains(part)) {
             return Err(CacheError::RefreshAhead { part });
         }
-        let (permits, failures) = (Semaphore::new(max_loads), Failures::default());
-        let others = codec.map(|codec| Others::new(codec, cache.bound()));
-        let loading = Loading { loader, terms, permits, failures, runtime, others };
-        let cache = LoadingCache { cache: cache.build()?, loading: Arc::new(loading) };
-        cache.load_for_others();
+        let cache = self.cache.build()?;
+        let bound = cache.shared.config.max_staleness.map(unslewed);
+        let timeout = hard_timeout.unwrap_or(HARD_TIMEOUT);
+        let requested = Arc::new(Terms {
+            soft_timeout,
+            hard_timeout: timeout,
+            retry_after: retry_after.unwrap_or(RETRY_AFTER),
+            refresh_ahead,
+            negative: self.negative,
+            max_loads: slots,
+            permits: Semaphore::new(slots),
+            others: self.codec.map(|codec| Others::new(codec, bound, timeout)),
+        });
+        let mut slot = cache.shared.loader.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = slot.upgrade().unwrap_or_else(|| {
+            Arc::new(OpenLoader { terms: Arc::clone(&requested), responder: OnceLock::new() })
+        });
+        *slot = Arc::downgrade(&open);
+        drop(slot);
+
+        let (terms, name) = (Arc::clone(&open.terms), Reopened(cache.namespace()));
+        name.check("max_loads", Some(terms.max_loads), max_loads)?;
+        name.check("soft_timeout", terms.soft_timeout, soft_timeout)?;
+        name.check("hard_timeout", Some(terms.hard_timeout), hard_timeout)?;
+        name.check("retry_after", Some(terms.retry_after), retry_after)?;
+        name.check("refresh_ahead", terms.refresh_ahead, refresh_ahead)?;
+        name.check("negative_ttl", terms.negative_ttl(), requested.negative_ttl())?;
+        name.check("once_per_cluster", terms.codec_name(), requested.codec_name())?;
+
+        let loading =
+            Loading { loader: self.loader, terms, failures: Failures::default(), runtime };
+        let cache =
+            LoadingCache { cache, loading: Arc::new(loading), open: Some(Arc::clone(&open)) };
+        if open.terms.others.is_some() {
+            open.responder.get_or_init(|| cache.spawn_responder());
+        }
         Ok(cache)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Terms<V> {
+    fn negative_ttl(&self) -> Option<Duration> {
+        self.negative.as_ref().map(|negative| negative.ttl)
+    }
+
+    fn codec_name(&self) -> Option<&str> {
+        self.others.as_ref().map(Others::codec_name)
     }
 }
 
@@ -183,7 +265,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<Option<V>> {
     /// Defaults to the time to live of other values. Invalidating or writing the key removes the
     /// `None` immediately.
     pub fn negative_ttl(mut self, ttl: Duration) -> Self {
-        self.terms.negative = Some(Negative { is_none: Option::is_none, ttl });
+        self.negative = Some(Negative { is_none: Option::is_none, ttl });
         self
     }
 }

@@ -22,7 +22,7 @@ pub trait Loader<V: Send>: Send + Sync + 'static {
 
     /// The maximum number of keys per call to [`load_many`](Self::load_many).
     ///
-    /// Defaults to 1, which disables batching. If you raise it, implement `load_many` too.
+    /// Defaults to 1, which disables batching. Raising it has no effect without `load_many`.
     const BATCH: usize = 1;
 
     /// Loads the value of one key.
@@ -32,6 +32,9 @@ pub trait Loader<V: Send>: Send + Sync + 'static {
     ///
     /// A batch counts as one load, with one timeout. This method must not fetch other keys of the
     /// same cache, because they may be part of the same batch.
+    ///
+    /// If it returns no results at all, as the default implementation does, the cache loads each
+    /// key separately with [`load`](Self::load).
     fn load_many(
         &self,
         loads: Vec<Load<V>>,

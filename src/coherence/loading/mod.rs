@@ -31,19 +31,21 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use thiserror::Error;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
 use weft_cache::flight::{self, Brought, Landed, LoadFailure, Share};
 use weft_cache::{Entry, TimeSource};
 use weft_proto::id::KeyHash;
 
 pub use self::builder::LoadingBuilder;
+pub(super) use self::builder::OpenLoader;
 use self::builder::{Negative, Terms};
 use self::failures::{Failures, Lately};
 pub use self::loader::{Answer, Load, Loader};
 use self::loader::{Answered, AnyLoader, BoxFuture, Fault};
 #[cfg(any(feature = "regions", feature = "planted"))]
 pub(crate) use self::others::Asked;
+#[cfg(feature = "planted")]
 pub(crate) use self::others::Others;
 pub(super) use self::others::any_load;
 use self::waiting::{Patience, Waiting};
@@ -95,17 +97,16 @@ const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 pub struct LoadingCache<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
     loading: Arc<Loading<V>>,
+    /// `None` in the handles with which this peer answers other peers.
+    open: Option<Arc<OpenLoader<V>>>,
 }
 
-/// What the handles of one such cache share beside the cache.
+/// The state that the clones of a loading cache share with their tasks.
 struct Loading<V> {
     loader: Box<dyn AnyLoader<V>>,
-    terms: Terms<V>,
-    permits: Semaphore,
+    terms: Arc<Terms<V>>,
     failures: Failures,
     runtime: Handle,
-    /// Who else loads, where that is once for all.
-    others: Option<Others<V>>,
 }
 
 /// An error from fetching a value through a [`LoadingCache`]. Nothing was cached.
@@ -130,7 +131,7 @@ pub enum FetchError {
     /// A loader fetched its own key, directly or through other loads, which would deadlock.
     #[error("recursive load: a loader fetched a key whose load is waiting for that loader")]
     Recursive,
-    /// The runtime has shut down, or [`Loader::load_many`] returned fewer results than keys.
+    /// The runtime has shut down, or [`Loader::load_many`] returned results for only some keys.
     #[error(
         "the load has no result: the runtime shut down or `load_many` returned too few results"
     )]
@@ -203,7 +204,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     ) -> Vec<Result<V, FetchError>> {
         let keys: Vec<K> = keys.into_iter().collect();
         let (mut results, mut waiting, mut batch) = (Vec::new(), Vec::new(), Vec::new());
-        let is_batched = self.loading.loader.batch() > 1 && self.loading.others.is_none();
+        let is_batched = self.loading.loader.batch() > 1 && self.loading.terms.others.is_none();
         for key in keys.iter().map(AsRef::as_ref) {
             let hash = self.cache.shared.hash(key);
             if !self.cache.shared.store.is_here() || check_key(key).is_err() {
@@ -215,7 +216,14 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                 if !is_batched {
                     return self.join(hash, key, false);
                 }
-                let load = async move { answered.await.unwrap_or(Err(Fault::NoAnswer)) };
+                let alone = self.load_here(hash, key);
+                let load = async move {
+                    match answered.await {
+                        Ok(answer) => answer,
+                        // The batch did not handle this key.
+                        Err(_) => alone.await,
+                    }
+                };
                 flight::join(&self.cache.shared, hash, key, self.ending(hash, key, load))
             });
             match begun {
@@ -428,31 +436,32 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         })
     }
 
-    /// The load of a key, by itself. One that begins brings a value that is newer than what is here; `is_anew` if that is to have been
-    /// loaded since, whoever does it.
+    /// Joins the in-flight load of one key, or starts one.
+    ///
+    /// A new load returns a value newer than the cached one. With `is_anew`, another peer's value
+    /// is accepted only if it was loaded after this call.
     fn join(&self, hash: KeyHash, key: &[u8], is_anew: bool) -> Share<V, Fault> {
         let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
         let of: Box<[u8]> = key.into();
         let load = async move {
-            let deadline = loading.deadline();
-            if let Some(others) = &loading.others {
+            if let Some(others) = &loading.terms.others {
                 let age = || shared.store.peek(hash, &of, |entry| entry.age()).flatten();
-                // Theirs may be a moment younger and as good as due, too.
+                // The other peer's copy may be only slightly younger, and due for a refresh too.
                 let max_age = if is_anew { Some(Duration::ZERO) } else { age().map(|age| age / 2) };
-                // The rest of the time is for a load of its own.
-                let until = deadline - loading.terms.hard_timeout.min(FOR_EVER) / 2;
-                let asked = timeout_at(until, others.ask(&shared, (hash, &of), max_age)).await;
-                if let Ok(Some(answer)) = asked {
-                    return answer.map_err(|text| {
-                        Fault::Source(Box::<dyn Error + Send + Sync>::from(text).into())
-                    });
+                if let Some(answer) = others.ask(&shared, (hash, &of), max_age, sleep).await {
+                    return answer;
                 }
             }
-            // Looked up only now: the fence knows of the load, and keeps out what comes over its value.
-            let load = load_of(&shared, hash, &of);
-            loading.in_time(deadline, |loader| loader.load(load)).await?
+            loading.load(&shared, hash, &of).await
         };
         flight::join(&self.cache.shared, hash, key, self.ending(hash, key, load))
+    }
+
+    /// Returns a future that calls this peer's loader for one key.
+    fn load_here(&self, hash: KeyHash, key: &[u8]) -> impl Future<Output = Answered<V>> + use<V> {
+        let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
+        let key: Box<[u8]> = key.into();
+        async move { loading.load(&shared, hash, &key).await }
     }
 
     /// Loads keys together, whose loads wait for the answers.
@@ -464,10 +473,12 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             self.loading.runtime.spawn(async move {
                 let load = |(hash, key, _): &Batched<V>| load_of(&shared, *hash, key);
                 let loads = batch.iter().map(load).collect();
-                let loaded = loading.in_time(loading.deadline(), |loader| loader.load_many(loads));
+                let loaded = loading.in_time(|loader| loader.load_many(loads));
                 // What was half done belongs to the loader, which is asked anew.
                 let loaded = AssertUnwindSafe(loaded).catch_unwind().await;
                 let mut loaded = match loaded.unwrap_or(Err(Fault::Panicked)) {
+                    // The default `load_many`. Dropping the senders makes each key load itself.
+                    Ok(loaded) if loaded.is_empty() => return,
                     Ok(loaded) => Ok(loaded.into_iter()),
                     Err(fault) => Err(fault),
                 };
@@ -539,20 +550,21 @@ impl Drop for Outcome<'_> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Loading<V> {
-    /// Until when a load that begins now has to end.
-    fn deadline(&self) -> Instant {
-        let now = Instant::now();
-        now.checked_add(self.terms.hard_timeout).unwrap_or(now + FOR_EVER)
+    /// Calls the loader for one key. The key's flight must have begun, so that the fence covers the
+    /// stale value that the loader is given.
+    async fn load(&self, shared: &Shared<V>, hash: KeyHash, key: &[u8]) -> Answered<V> {
+        let load = load_of(shared, hash, key);
+        self.in_time(|loader| loader.load(load)).await?
     }
 
-    /// Asks the loader when there is a place, and drops what takes too long.
+    /// Waits for a load slot and calls the loader, both within one hard timeout from now.
     async fn in_time<'a, T>(
         &'a self,
-        deadline: Instant,
         load: impl FnOnce(&'a dyn AnyLoader<V>) -> BoxFuture<'a, T>,
     ) -> Result<T, Fault> {
         let most = self.terms.hard_timeout;
-        let place = timeout_at(deadline, self.permits.acquire()).await;
+        let deadline = Instant::now() + most.min(FOR_EVER);
+        let place = timeout_at(deadline, self.terms.permits.acquire()).await;
         let _place = place.map_err(|_| Fault::Busy(most))?;
         timeout_at(deadline, load(&*self.loader)).await.map_err(|_| Fault::TimedOut(most))
     }
@@ -568,7 +580,11 @@ impl<V: Clone + Send + Sync + 'static> Deref for LoadingCache<V> {
 
 impl<V: Clone + Send + Sync + 'static> Clone for LoadingCache<V> {
     fn clone(&self) -> Self {
-        Self { cache: self.cache.clone(), loading: Arc::clone(&self.loading) }
+        Self {
+            cache: self.cache.clone(),
+            loading: Arc::clone(&self.loading),
+            open: self.open.clone(),
+        }
     }
 }
 

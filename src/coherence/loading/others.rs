@@ -8,15 +8,21 @@
 //!   token, which the responder reaches first. The requester's fence handles later invalidations.
 //! - A peer asks only peers that rank above it for the key (rendezvous hashing), so no two peers
 //!   wait for each other, even if their member lists differ.
+//! - Every load gets the whole hard timeout. A requester does not abandon a live responder before
+//!   that has passed, and the time it waited does not count against the load that takes over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::pin::pin;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use tokio::sync::mpsc::{Receiver, channel};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
+use tokio::task::{AbortHandle, JoinSet};
 use weft_cache::sync::woken;
 use weft_cache::{BootTime, TAGS_MAX, TimeSource, is_lease};
 use weft_proto::error::DropReason;
@@ -24,9 +30,9 @@ use weft_proto::id::{Boot, KeyHash, Origin, PeerId, Seq};
 use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
-use super::LoadingCache;
 use super::failures::Lately;
-use super::loader::Answer;
+use super::loader::{Answer, Answered, Fault};
+use super::{FetchError, LoadingCache};
 use crate::coherence::error::check_key;
 use crate::coherence::handle::{Cache, Shared};
 use crate::coherence::held::Codec;
@@ -47,6 +53,11 @@ const QUESTIONS_MAX: usize = 1_024;
 const ANSWERS_MAX: usize = 1_024;
 /// How long a peer may take to apply what the asker had applied.
 const CATCHES_UP: Duration = Duration::from_secs(2);
+/// How long after the hard timeout a response may still arrive. Covers several retransmissions.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
+/// How long to wait for the request's consistency token before loading locally. A new peer's first
+/// records, which the token covers, can be held back this long.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Caches know so exactly how old a value is.
 const EXACT: Duration = Duration::from_millis(50);
 /// Bytes of an error's text that travel.
@@ -58,6 +69,9 @@ pub(crate) type Asked = Receiver<Question>;
 /// What an answer begins with, beside [`NOBODY`] and [`YOURSELF`].
 const VALUE: u8 = 2;
 const FAILED: u8 = 3;
+/// Followed by the responder's hard timeout in nanoseconds. Requesters that predate this response
+/// treat it as silence and ask the next peer.
+const TIMED_OUT: u8 = 4;
 /// For ever, or any age.
 const ANY: u64 = u64::MAX;
 
@@ -66,6 +80,7 @@ pub(crate) struct Others<V> {
     codec: Box<dyn Codec<V>>,
     /// How stale a value may be.
     bound: Option<Duration>,
+    hard_timeout: Duration,
     /// Who is not asked, and until when, in nanoseconds since the system's boot.
     silent: Mutex<BTreeMap<PeerId, u64>>,
     /// A bug on purpose: questions are answered at once, whatever the asker has applied.
@@ -157,6 +172,35 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(ANY)
 }
 
+/// Returns the output of `future`, or `None` if `timer` completes first.
+async fn before<T>(timer: impl Future<Output = ()>, future: impl Future<Output = T>) -> Option<T> {
+    match select(pin!(future), pin!(timer)).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) => None,
+    }
+}
+
+/// Returns the response to a request whose load failed on this peer.
+fn failure_response(error: &FetchError) -> Vec<u8> {
+    match error {
+        // These say nothing about the source, so the requester's own load may succeed.
+        FetchError::Busy(_) | FetchError::Recursive | FetchError::NoAnswer => YOURSELF.to_vec(),
+        FetchError::TimedOut(after) => {
+            let mut response = vec![TIMED_OUT];
+            response.put_u64(nanos(*after));
+            response
+        }
+        FetchError::Key(_) | FetchError::Source(_) | FetchError::Panicked => {
+            let text = error.to_string();
+            [&[FAILED], &text.as_bytes()[..text.len().min(ERROR_BYTES_MAX)]].concat()
+        }
+    }
+}
+
+fn source_error(text: &str) -> Arc<dyn Error + Send + Sync> {
+    Box::<dyn Error + Send + Sync>::from(text).into()
+}
+
 /// A peer that is asked. It is left alone afterwards, if it has to be.
 struct Asking<'a, V> {
     others: &'a Others<V>,
@@ -182,14 +226,23 @@ impl<V> Others<V> {
 
 impl<V: Clone + Send + Sync + 'static> Others<V> {
     /// `bound` is how stale a value may be.
-    pub(crate) fn new(codec: Box<dyn Codec<V>>, bound: Option<Duration>) -> Self {
+    pub(crate) fn new(
+        codec: Box<dyn Codec<V>>,
+        bound: Option<Duration>,
+        hard_timeout: Duration,
+    ) -> Self {
         Self {
             codec,
             bound,
+            hard_timeout,
             silent: Mutex::default(),
             #[cfg(feature = "planted")]
             is_hasty: false,
         }
+    }
+
+    pub(super) fn codec_name(&self) -> &str {
+        self.codec.name()
     }
 
     /// Those that come before this peer in the order of a key, the first one first.
@@ -206,13 +259,16 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         peers
     }
 
-    /// What another peer has of a key, or loads; `None` where this one is to load it. To be called once the load here has begun.
-    pub(in crate::coherence) async fn ask(
+    /// Gets a key's value from another peer. Returns `None` if this peer should load it.
+    ///
+    /// Call this after the local flight has begun. `sleep` creates timers.
+    pub(super) async fn ask<S: Future<Output = ()>>(
         &self,
         shared: &Shared<V>,
         (hash, key): (KeyHash, &[u8]),
         max_age: Option<Duration>,
-    ) -> Option<Result<Answer<V>, String>> {
+        sleep: impl Fn(Duration) -> S,
+    ) -> Option<Answered<V>> {
         let (requests, time) = (shared.registry().token_requests(), shared.registry().time());
         let peers = self.in_turn(requests, hash, time.now());
         if peers.is_empty() || shared.keeps_to_itself(key) {
@@ -223,7 +279,9 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         if shared.changing.load(SeqCst) > 0 {
             return None;
         }
-        let token = requests.issue_whole().await.ok()?;
+        let token = before(sleep(TOKEN_TIMEOUT.min(self.hard_timeout)), requests.issue_whole())
+            .await?
+            .ok()?;
         let since = match shared.dropped_alone.load(Relaxed) {
             0 => ANY,
             dropped => time.now().as_nanos().saturating_sub(dropped),
@@ -239,13 +297,22 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
             if !requests.ask(Request::Ask(Ask { to, namespace, question, answer })) {
                 return None;
             }
-            let answer = woken(answered).await.unwrap_or_default();
+            // The event loop detects a dead responder. This timer catches one whose tasks are stalled.
+            let timer = sleep(self.hard_timeout.saturating_add(RESPONSE_MARGIN));
+            let answer =
+                before(timer, woken(answered)).await.and_then(Result::ok).unwrap_or_default();
             asking.silent_for = Duration::ZERO;
             match answer.split_first() {
                 Some((&VALUE, given)) => return self.take(shared, given).map(Ok),
                 Some((&FAILED, text)) => {
                     asking.silent_for = FAILED_FOR;
-                    return Some(Err(String::from_utf8_lossy(text).into_owned()));
+                    return Some(Err(Fault::Source(source_error(&String::from_utf8_lossy(text)))));
+                }
+                Some((&TIMED_OUT, limit)) => {
+                    asking.silent_for = SILENT_FOR;
+                    // With a longer timeout than the responder's, a local load may still finish.
+                    let had_time = Reader::new(limit).u64().ok()? >= nanos(self.hard_timeout);
+                    return had_time.then_some(Err(Fault::TimedOut(self.hard_timeout)));
                 }
                 _ if answer == YOURSELF => return None,
                 _ if answer == NOBODY => asking.silent_for = NOBODY_FOR,
@@ -277,13 +344,13 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
 
     /// Answers a question of another peer with what is here, or with what `load` brings. That is given the key, and whether what
     /// is here won't do.
-    pub(in crate::coherence) async fn answer<L>(
+    pub(super) async fn answer<L>(
         &self,
         shared: &Shared<V>,
         question: Question,
         load: impl Fn(Box<[u8]>, bool) -> L,
     ) where
-        L: Future<Output = Result<V, String>>,
+        L: Future<Output = Result<V, FetchError>>,
     {
         let now = || shared.registry().time().now().as_nanos();
         let (bytes, arrived) = (question.bytes.clone(), now());
@@ -315,11 +382,7 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
             }
             let loaded = match load(key.into(), max_age == 0 || since != ANY).await {
                 Ok(loaded) => loaded,
-                Err(text) => {
-                    let text = text.as_bytes();
-                    let text = &text[..text.len().min(ERROR_BYTES_MAX)];
-                    return question.answer([&[FAILED], text].concat());
-                }
+                Err(error) => return question.answer(failure_response(&error)),
             };
             found = self.find(shared, (hash, key), arrived, since);
             if found.is_none() && since == ANY {
@@ -373,43 +436,38 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
-    /// Has a task answer other peers that ask for keys, for as long as there are handles.
-    pub(super) fn load_for_others(&self) {
-        if self.loading.others.is_none() {
-            return;
-        }
-        let Self { cache, loading } = self;
-        let mut asked = cache.questions();
-        let (shared, loading) = (Arc::downgrade(&cache.shared), Arc::downgrade(loading));
-        let places = Arc::new(Semaphore::new(ANSWERS_MAX));
-        self.loading.runtime.spawn(async move {
+    /// Spawns the task that answers other peers. Aborting it cancels the requests in progress.
+    pub(super) fn spawn_responder(&self) -> AbortHandle {
+        let mut asked = self.cache.questions();
+        let (shared, loading) = (Arc::downgrade(&self.cache.shared), Arc::clone(&self.loading));
+        let responder = self.loading.runtime.spawn(async move {
+            let mut answers = JoinSet::new();
             while let Some(question) = woken(asked.recv()).await {
-                let Some((shared, loading)) = shared.upgrade().zip(loading.upgrade()) else {
+                while answers.try_join_next().is_some() {}
+                if answers.len() >= ANSWERS_MAX {
+                    answers.join_next().await;
+                }
+                let Some(shared) = shared.upgrade().filter(|shared| shared.add_handle()) else {
                     return;
                 };
-                if !shared.add_handle() {
-                    return;
-                }
-                let cache = Self { cache: Cache::new(shared), loading };
-                let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-                tokio::spawn(async move {
-                    cache.answer(question).await;
-                    drop(place);
-                });
+                let cache =
+                    Self { cache: Cache::new(shared), loading: Arc::clone(&loading), open: None };
+                answers.spawn(async move { cache.answer(question).await });
             }
         });
+        responder.abort_handle()
     }
 
     async fn answer(&self, question: Question) {
-        let Some(others) = &self.loading.others else { return };
+        let Some(others) = &self.loading.terms.others else { return };
         let load = |key: Box<[u8]>, is_anew| async move {
             let hash = self.cache.shared.hash(&key);
             // Who asked while that load was under way may be heard only now.
             if self.lately(hash) == Lately::Failed {
-                return Err("loading this key recently failed on another peer".to_owned());
+                let error = source_error("loading this key recently failed on another peer");
+                return Err(FetchError::Source(error));
             }
-            let loaded = self.load_now(hash, &key, is_anew).await;
-            loaded.map_err(|error| error.to_string())
+            self.load_now(hash, &key, is_anew).await
         };
         others.answer(&self.cache.shared, question, load).await;
     }
@@ -428,12 +486,9 @@ pub(in crate::coherence) fn any_load(bytes: &[u8]) {
 /// For loads without a runtime.
 #[cfg(feature = "planted")]
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    pub(crate) async fn ask_others(
-        &self,
-        others: &Others<V>,
-        key: &[u8],
-    ) -> Option<Result<Answer<V>, String>> {
-        others.ask(&self.shared, (self.shared.hash(key), key), None).await
+    pub(crate) async fn ask_others(&self, others: &Others<V>, key: &[u8]) -> Option<Answer<V>> {
+        let never = |_| std::future::pending();
+        others.ask(&self.shared, (self.shared.hash(key), key), None, never).await?.ok()
     }
 
     /// The key that a question is about.
@@ -447,7 +502,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         question: Question,
         load: impl Fn(Box<[u8]>, bool) -> L,
     ) where
-        L: Future<Output = Result<V, String>>,
+        L: Future<Output = Result<V, FetchError>>,
     {
         others.answer(&self.shared, question, load).await;
     }

@@ -1,5 +1,7 @@
 //! Tests of loading caches: background loads, timeouts and stale fallbacks.
 
+mod cluster;
+
 use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -390,4 +392,29 @@ fn a_caller_needs_no_runtime_of_its_own() {
     assert_eq!(pollster::block_on(users.fetch("ann")).unwrap(), 0);
     source.answers.add_permits(2);
     assert!(pollster::block_on(users.fetch("bob")).is_ok());
+}
+
+/// Raises `BATCH` but does not implement `load_many`.
+struct Unbatched(Source);
+
+impl Loader<u64> for Unbatched {
+    type Error = io::Error;
+    const BATCH: usize = 3;
+
+    async fn load(&self, _: Load<u64>) -> io::Result<Answer<u64>> {
+        self.0.clone().answer().await.map(Answer::from)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_without_load_many_loads_each_key_within_max_loads() {
+    let source = Source::new();
+    let users = source.builder().loader(Unbatched(source.clone())).max_loads(2).build().unwrap();
+    let release = async {
+        sleep(SECOND).await;
+        assert_eq!(source.asked(), 2);
+        source.answers.add_permits(4);
+    };
+    let (fetched, ()) = tokio::join!(users.fetch_many(["1", "2", "3", "4"]), release);
+    assert!(fetched.iter().all(Result::is_ok), "{fetched:?}");
 }

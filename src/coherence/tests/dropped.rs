@@ -139,3 +139,67 @@ fn dropped_invalidations_of_more_namespaces_than_can_wait_block_and_lose_nothing
     });
     assert_eq!(namespaces.len(), NAMESPACES);
 }
+
+#[test]
+fn dropped_revocation_takes_effect_however_full_the_queue_is() {
+    for (queued, kind) in
+        [(0, RecordKind::Lease), (1, RecordKind::Lease), (2, RecordKind::Namespace)]
+    {
+        let bench = Bench::with_queue(1);
+        let users = bench.cache("users");
+        let login = users.lease("login");
+        login.grant(PATIENCE * 100).try_now().unwrap();
+        assert!(users.reserve("ann").fill_with_options(1, &EntryOptions::new().lease("login")));
+        bench.published();
+        (0..queued).for_each(|_| drop(users.invalidate("other")));
+        drop(login.revoke().into_future());
+        assert_eq!((users.get("ann"), kinds(&bench.published()).pop()), (None, Some(kind)));
+        assert_eq!(login.keep_alive().try_now(), Err(PublishError::NoLease));
+    }
+}
+
+#[test]
+fn dropped_grant_and_finished_revocation_publish_nothing_more() {
+    let bench = Bench::with_queue(1);
+    let users = users(&bench);
+    let login = users.lease("login");
+    let _ = login.grant(PATIENCE);
+    login.revoke().blocking().unwrap();
+    assert_eq!(login.revoke().try_now(), Err(PublishError::Backpressure));
+    assert_eq!(kinds(&bench.published()), [RecordKind::Lease]);
+}
+
+#[tokio::test]
+async fn acked_timeout_in_a_full_queue_reports_the_keys_that_were_published() {
+    let bench = Bench::with_queue(1);
+    let (users, requests) = (users(&bench), bench.registry.token_requests());
+    requests.open(Box::new(|| {}));
+    let time_out = async |keys: [&'static str; 2]| {
+        let mut acked = users.invalidate_keys(keys).acked(0).into_future();
+        assert!((&mut acked).now_or_never().is_none());
+        // The event loop ends a timer by dropping its request.
+        requests.take();
+        acked.await.unwrap_err()
+    };
+    let error = time_out(["ann", "bob"]).await;
+    assert!(error.to_string().contains("1 of 2 keys"), "{error}");
+    assert_eq!(time_out(["bob", "cid"]).await, AckError::Publish(PublishError::Backpressure));
+    let hashes: Vec<_> = bench.published().iter().map(|record| record.hash).collect();
+    assert_eq!((users.get("bob"), hashes), (Some(2), vec![bench.record("ann").hash]));
+}
+
+#[tokio::test]
+async fn leaving_during_an_invalidation_reports_what_took_effect() {
+    let bench = Bench::with_queue(1);
+    let (users, requests) = (users(&bench), bench.registry.token_requests());
+    requests.open(Box::new(|| {}));
+    requests.close();
+    let error = users.invalidate("cid").token().await.unwrap_err();
+    assert!(error.to_string().starts_with("invalidated, but"), "{error}");
+    assert_eq!(bench.published(), [bench.record("cid")]);
+    let mut keys = users.invalidate_keys(["ann", "bob"]).into_future();
+    assert_eq!((&mut keys).now_or_never(), None);
+    bench.queue().close();
+    let error = keys.await.unwrap_err();
+    assert!(error.to_string().contains("1 of 2 keys"), "{error}");
+}

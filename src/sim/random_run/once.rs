@@ -5,12 +5,13 @@
 use std::convert::Infallible;
 use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::Run;
 use super::calls::{Call, Does, Reading};
 use super::items::{Item, Items};
 use super::load::{Act, Begun, LOAD, Pending};
-use crate::coherence::{Answer, Asked, Cache, LoadError, Others};
+use crate::coherence::{Answer, Asked, Cache, FetchError, LoadError, Others};
 use crate::sim::options::PeerAt;
 use crate::sim::planted::Plant;
 
@@ -45,7 +46,7 @@ impl Loads {
         let (Self { at, cache, others, readings }, of) = (self, text.clone());
         let asking = Arc::clone(&cache);
         let load = async move |_| {
-            if let Some(Ok(answer)) = asking.ask_others(&others, of.as_bytes()).await {
+            if let Some(answer) = asking.ask_others(&others, of.as_bytes()).await {
                 return Ok(answer);
             }
             let reading = Arc::<Reading>::default();
@@ -69,7 +70,7 @@ impl Run {
         let once = self.plan.loads_once.then(|| {
             let codec = Items(Arc::clone(&self.sim.processes[at.0].clock));
             let bound = (!self.plan.keeps_stale).then_some(self.plan.max_staleness);
-            let mut others = Others::new(Box::new(codec), bound);
+            let mut others = Others::new(Box::new(codec), bound, Duration::MAX);
             others.is_hasty = self.plan.plant == Some(Plant::AnswersHasty);
             Once { others: Arc::new(others), asked: self.caches[at.0].questions() }
         });
@@ -107,7 +108,7 @@ impl Run {
                     let load = move |text: Box<[u8]>, _| {
                         let text = String::from_utf8_lossy(&text).into_owned();
                         let loaded = loads.clone().load(key, text);
-                        async move { loaded.await.map_err(|error| error.to_string()) }
+                        async move { loaded.await.map_err(|error| FetchError::Source(Arc::new(error))) }
                     };
                     cache.answer_other(&others, question, load).await;
                 };

@@ -229,7 +229,7 @@ async fn every_call(rounds: u32, misbehave: fn(&World)) {
         let begun = begin(&values, b"last");
         block_on(world.mesh.leave());
         assert_eq!(begun.insert(value()), Written::Unpublished);
-        assert!(values.reserve("last").fill(value()));
+        assert!(!values.reserve("last").fill(value()));
         drop(values);
         drop(held);
     });
