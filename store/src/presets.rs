@@ -29,7 +29,7 @@ pub enum PresetError {
 ///
 /// All processes on this host that use the same `cluster` name share the cache. Its Redis keys
 /// start with `{cluster}:shared:`. Use this on one host only: processes on other hosts would not
-/// receive invalidations. Keep the returned [`Mesh`] alive while you use the cache.
+/// receive invalidations.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -58,8 +58,7 @@ pub async fn redis<V: Clone + Send + Sync + 'static>(
 ///
 /// All processes on this host that use the same `cluster` name share the cache. The name may
 /// contain letters, digits and `_`. The table `weft_shared_{cluster}` is created if it does not
-/// exist. Use this on one host only: processes on other hosts would not receive invalidations. Keep
-/// the returned [`Mesh`] alive while you use the cache.
+/// exist. Use this on one host only: processes on other hosts would not receive invalidations.
 ///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
