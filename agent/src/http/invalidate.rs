@@ -104,7 +104,8 @@ async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(),
 }
 
 /// Describes the ways in which a valid request probably misses the entries that it is meant for.
-fn warnings(admin: &Admin, namespace: &str) -> Vec<String> {
+fn warnings(admin: &Admin, request: &InvalidateRequest) -> Vec<String> {
+    let namespace = &request.namespace;
     let replicated = find_replica(&admin.mesh, namespace).map(|peer| {
         format!(
             "peer {peer} replicates {namespace:?}, and an invalidation does not remove replicated \
@@ -114,7 +115,14 @@ fn warnings(admin: &Admin, namespace: &str) -> Vec<String> {
     let list = namespace
         .contains(',')
         .then(|| format!("{namespace:?} was treated as one namespace whose name contains a comma"));
-    replicated.into_iter().chain(list).collect()
+    // Some systems save "é" as "e" and a combining accent, which looks the same but is another key.
+    let is_decomposed = |key: &String| key.contains(|c| matches!(c, '\u{300}'..='\u{36f}'));
+    let decomposed = request.keys.iter().any(is_decomposed).then(|| {
+        "a key contains a combining accent (Unicode NFD); keys are compared as bytes, so it does \
+         not match the composed (NFC) spelling"
+            .to_owned()
+    });
+    [replicated, list, decomposed].into_iter().flatten().collect()
 }
 
 /// Publishes, and then waits for other regions if the request asks for that.
@@ -128,7 +136,7 @@ async fn wait<K: AsRef<[u8]> + Send>(
     whole: Invalidate<'_, K>,
     publishes: impl Future<Output = Result<InvalidateAnswer, ApiError>>,
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
-    let warnings = warnings(admin, &request.namespace);
+    let warnings = warnings(admin, request);
     let Some(asked) = &request.wait else {
         return Ok(Json(InvalidateAnswer { warnings, ..publishes.await? }));
     };

@@ -137,6 +137,7 @@ fn invalidate_warns_about_likely_mistakes_on_stderr() {
         (&["42"][..], ["\"default\"", "--namespace"]),
         (&["-n", "users", "user:*"], ["\"user:*\"", "--pattern"]),
         (&["-n", "users", "--prefix", "user:*"], ["\"user:*\"", "literal"]),
+        (&["-n", "users", "zoe\u{308}"], ["combining accent", "NFC"]),
         (&["-n", "users", "--tag", "a,b"], ["\"a,b\"", "repeat the flag"]),
     ] {
         let output = ask(&agent, &[&["invalidate"], args].concat());
