@@ -50,7 +50,8 @@ fn published(agent: &Agent, action: impl FnOnce()) -> Vec<(String, String)> {
     action();
     let after = head();
     let lines = agent.stream("/v1/watch?after=0", "").expect("a stream").lines();
-    let events = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+    let events =
+        lines.map(|line| serde_json::from_str::<Value>(&line.expect("a line")).expect("JSON"));
     let new = events.filter(|event| event["seq"].as_u64() > Some(before));
     let field = |event: &Value, name| event[name].as_str().expect("a string").to_owned();
     let new = new.take(usize::try_from(after - before).expect("small"));
@@ -61,7 +62,8 @@ fn published(agent: &Agent, action: impl FnOnce()) -> Vec<(String, String)> {
 fn records_of(agent: &Agent, keys: &[&[u8]]) -> Vec<(String, String)> {
     let hex = |key: &&[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let body = json!({"namespace": "users", "keys_hex": keys.iter().map(hex).collect::<Vec<_>>()});
-    let send = || drop(agent.request("POST", "/v1/invalidate", &body.to_string()).unwrap());
+    let send =
+        || drop(agent.request("POST", "/v1/invalidate", &body.to_string()).expect("valid keys"));
     let records = published(agent, send);
     assert_eq!(records.len(), keys.len());
     records
