@@ -21,7 +21,8 @@ use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use crate::coherence::{
-    AnyCache, Holder, Invalidation, KnownMember, PublishQueue, Registry, Tokens, WRITES_PATIENCE,
+    AnyCache, Discovery, Holder, Invalidation, KnownMember, PublishQueue, Registry, Tokens,
+    WRITES_PATIENCE,
 };
 use crate::log;
 use crate::trace;
@@ -77,6 +78,7 @@ pub(crate) struct Peer {
     hasher: KeyHasher,
     /// The values that the mesh holds.
     pub(crate) holder: Holder,
+    pub(crate) discovery: Discovery,
     /// Members came or went, and callers don't know yet.
     members_changed: bool,
     /// While leaving: until when writes under way are waited for.
@@ -99,6 +101,7 @@ impl Peer {
         Self {
             hasher: node.config().cluster.key_hasher(),
             holder: Holder::new(&registry),
+            discovery: Discovery::default(),
             node,
             registry,
             queue,
@@ -137,6 +140,7 @@ impl Peer {
         driver.flush();
         // Closing the last batch made an output, and what followed from datagrams may have too.
         self.take_outputs(moment.at, driver);
+        self.discovery.update(&self.node, &self.registry, self.members_changed, moment);
         // Only after all outputs were carried out: the proof is about what the node has given out.
         self.advance_horizon();
         if std::mem::take(&mut self.members_changed) {

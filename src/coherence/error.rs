@@ -166,11 +166,20 @@ pub enum PublishError {
         /// The maximum total length in bytes.
         max: usize,
     },
-    /// A target matches the name or zone of no known member, live or down, or is not a valid region
-    /// name.
+    /// A target matches the name or zone of no known member, live or down.
     #[error("unknown target {name:?}: no known peer or zone has this name")]
     UnknownTarget {
         /// The unknown name.
+        name: String,
+    },
+    /// A name passed to [`only_regions`](crate::Invalidate::only_regions) is not a valid region
+    /// name.
+    #[error(
+        "invalid region name {name:?}: it must be 1 to {max} bytes of printable ASCII without spaces",
+        max = weft_proto::limits::LABEL_BYTES_MAX
+    )]
+    InvalidRegion {
+        /// The invalid name.
         name: String,
     },
     /// An invalidation targets too many peers and zones, or too many regions.

@@ -154,7 +154,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
             let peer = peer.as_ref();
             match PeerName::new(peer).ok().map(|name| name.id()) {
                 Some(id) if requests.knows_peer(id) => options.targets().peers.push(id),
-                _ => options.unknown = Some(peer.into()),
+                _ => options.reject(PublishError::UnknownTarget { name: peer.into() }),
             }
         }
         self
@@ -169,7 +169,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
             let zone = zone.as_ref();
             match Label::new(zone) {
                 Ok(label) if requests.knows_zone(&label) => options.targets().zones.push(label),
-                _ => options.unknown = Some(zone.into()),
+                _ => options.reject(PublishError::UnknownTarget { name: zone.into() }),
             }
         }
         self
@@ -180,13 +180,16 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// It reaches only regions to which [gateways](crate::MeshBuilder::separate_regions) forward
     /// the namespace. With an empty list it stays in this region. By default the
     /// [scope](crate::Scope) of each key decides. Regions that are not named relay the record
-    /// without applying it.
+    /// without applying it. An invalid name fails with [`PublishError::InvalidRegion`].
     pub fn only_regions<R: AsRef<str>>(mut self, regions: impl IntoIterator<Item = R>) -> Self {
         let mut labels = Vec::new();
         for region in regions {
             match Label::new(region.as_ref()) {
                 Ok(label) if !label.as_str().is_empty() => labels.push(label),
-                _ => self.request.options.unknown = Some(region.as_ref().into()),
+                _ => {
+                    let name = region.as_ref().into();
+                    self.request.options.reject(PublishError::InvalidRegion { name });
+                }
             }
         }
         self.request.options.note().regions = Some(labels.into());

@@ -28,6 +28,7 @@
 //! | `resume` | Warm restart |
 //! | `scan` | Iteration over entries |
 //! | `state` | The coherence state of a key |
+//! | `discovery` | Seeds that have never answered |
 //! | `registry` | Namespaces by name and index |
 //! | `housekeeper` | The thread that sweeps dead entries |
 //! | `publisher` | Key hashing and queue access for calls that publish |
@@ -44,6 +45,7 @@ mod acks;
 mod blocks;
 mod builder;
 mod config;
+mod discovery;
 mod entry_options;
 mod error;
 mod group;
@@ -78,6 +80,7 @@ pub use ack_log::{AckEvent, AckEvents};
 pub use acks::{Ack, AckError, Acked, Acks, Missing};
 pub(crate) use acks::{KnownMember, acks_of};
 pub use builder::CacheBuilder;
+pub(crate) use discovery::Discovery;
 pub use entry_options::EntryOptions;
 pub use error::{CacheError, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, PublishError};
 pub use group::{BeginGroupWrite, GroupWrite};
@@ -93,7 +96,7 @@ pub use held::{
     ReplicatedMaps, ReplicatedMeta, ReplicatedState, ReplicatedWrite, Snapshot, check_join,
 };
 #[cfg(feature = "regions")]
-pub(crate) use held::{Comparing, Pieces, answer, is_version};
+pub(crate) use held::{Comparing, Failure, Pieces, answer, is_replicated};
 pub(crate) use held::{Holder, any_message};
 pub use invalidate::Invalidate;
 #[cfg(feature = "regions")]
@@ -115,7 +118,7 @@ pub use publishing::Publishing;
 pub use push::Versioned;
 pub(crate) use questions::any_question;
 #[cfg(feature = "regions")]
-pub(crate) use questions::{Question, ask, has_reached};
+pub(crate) use questions::{Question, ask, has_reached, has_values};
 #[cfg(feature = "regions")]
 pub(crate) use queue::Outgoing;
 pub(crate) use queue::{PublishQueue, WRITES_PATIENCE};

@@ -33,6 +33,9 @@ pub(super) const YOURSELF: &[u8] = &[1];
 const TOKENS: &str = "weft.tokens";
 const TOKEN_PATIENCE: Duration = Duration::from_secs(1);
 pub(super) const REACHED: &[u8] = &[2];
+/// A request with this name lists namespaces, separated by spaces. The response is [`REACHED`]
+/// unless a replica of one of them may lack values. Peers of `b31bfee` respond with [`NOBODY`].
+const REPLICAS: &str = "weft.replicas";
 
 /// After so long without a word whoever waits asks again, and after so many times without any the other one counts as gone.
 const AGAIN: Duration = Duration::from_millis(200);
@@ -219,6 +222,10 @@ fn ask_cache(registry: &Registry, name: &Namespace, of: Of, bytes: Vec<u8>) {
                 (BootTime::from_nanos(deadline.as_nanos()), Who::Peer(question));
             registry.token_requests().ask(Request::Reach { token, deadline, reached });
         }
+    } else if name.as_str() == REPLICAS {
+        let names = String::from_utf8_lossy(&question.bytes);
+        let is_recovering = registry.spaces().any_recovering(&names.split(' ').collect());
+        question.answer(if is_recovering { YOURSELF } else { REACHED }.to_vec());
     } else if let Some(cache) = registry.cache_named(name.as_str()) {
         cache.asked(question);
     }
@@ -246,6 +253,18 @@ pub(crate) async fn has_reached(
     token: &super::ConsistencyToken,
 ) -> bool {
     ask(registry, peer, TOKENS, token.to_string().into()).await.as_deref() == Some(REACHED)
+}
+
+/// Returns whether a peer's replicas of `namespaces` reflect all records that it has applied.
+///
+/// They may not if it flushed records that it could not recover, until anti-entropy has run.
+#[cfg(feature = "regions")]
+pub(crate) async fn has_values(registry: &Registry, peer: PeerId, namespaces: &[&str]) -> bool {
+    if namespaces.is_empty() {
+        return true;
+    }
+    let answer = ask(registry, peer, REPLICAS, namespaces.join(" ").into()).await;
+    matches!(answer.as_deref(), Some(REACHED | NOBODY))
 }
 
 impl Drop for Question {

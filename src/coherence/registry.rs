@@ -22,12 +22,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::shards::{ShardSet, Touched};
 use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 
+use super::discovery::Discovered;
 use super::error::{CacheError, NAMESPACES_MAX, NamespaceError};
 use super::group::GroupKey;
 use super::handle::Figure;
@@ -269,6 +271,10 @@ pub(crate) struct Registry {
     spaces: Arc<Spaces>,
     /// To which other regions changes go.
     pub(crate) scopes: Scopes,
+    /// Whether the member list may be incomplete.
+    pub(crate) discovered: ArcSwap<Discovered>,
+    /// The current warnings of this peer's gateway, if it runs one.
+    pub(crate) gateway_warnings: ArcSwap<Vec<String>>,
     /// None where somebody else keeps the caches' house.
     housekeeper: Option<Housekeeper>,
     /// What is known of an earlier process.
@@ -289,6 +295,8 @@ impl Registry {
             token_requests: Arc::new(TokenRequests::new()),
             spaces: Arc::default(),
             scopes: Scopes::default(),
+            discovered: ArcSwap::default(),
+            gateway_warnings: ArcSwap::default(),
             housekeeper: Some(Housekeeper::new()),
             resumption: Resumption::default(),
             time: TimeSource::default(),
@@ -392,7 +400,7 @@ impl Registry {
 
     /// What an operator should know of the threads that work for the caches.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::clone(&self.gateway_warnings.load());
         if !self.token_requests.is_here() {
             warnings.push(
                 "this is a fork of the process that joined the mesh: it cannot publish, and its \

@@ -37,6 +37,8 @@ pub struct Scope {
     pattern: Option<Pattern>,
     /// All, if this is `None`.
     regions: Option<Arc<[Label]>>,
+    /// A note that names only these regions. Records share it, so a scoped write does not allocate.
+    note: Option<Arc<Note>>,
 }
 
 /// An error returned when a string cannot be parsed as a [`Scope`].
@@ -89,7 +91,11 @@ impl FromStr for Scope {
         if regions.as_ref().is_some_and(|regions| regions.len() > TARGETS_MAX) {
             return Err(bad(&format_args!("too many regions, the limit is {TARGETS_MAX}")));
         }
-        Ok(Self { text: text.into(), namespace, pattern, regions })
+        let note = regions.as_ref().map(|regions| {
+            let sorted = BTreeSet::from_iter(regions.iter().cloned());
+            Arc::new(Note { regions: Some(sorted.into_iter().collect()), ..Note::default() })
+        });
+        Ok(Self { text: text.into(), namespace, pattern, regions, note })
     }
 }
 
@@ -157,20 +163,33 @@ impl Scopes {
     }
 }
 
-/// Names each region that one of these does. A key without a scope is for all.
+/// Adds the union of the scopes' regions to a note, unless it already names regions. A key without
+/// a scope goes to all regions.
 fn noted<'a>(
     mut note: Option<Arc<Note>>,
     scopes: impl Iterator<Item = Option<&'a Scope>>,
 ) -> Option<Arc<Note>> {
-    let mut all = BTreeSet::new();
+    if note.as_ref().is_some_and(|note| note.regions.is_some()) {
+        return note;
+    }
+    // The set stays empty, and so allocates nothing, while all scopes name the same regions.
+    let (mut first, mut union) = (None::<&Arc<Note>>, BTreeSet::new());
     for scope in scopes {
-        let Some(regions) = scope.and_then(|scope| scope.regions.as_deref()) else { return note };
-        all.extend(regions);
+        let Some(next) = scope.and_then(|scope| scope.note.as_ref()) else { return note };
+        let first = *first.get_or_insert(next);
+        if first.regions != next.regions {
+            union.extend(
+                [first, next].into_iter().flat_map(|one| &one.regions).flat_map(|all| &**all),
+            );
+        }
     }
-    if all.len() <= TARGETS_MAX {
-        let note = Arc::make_mut(note.get_or_insert_default());
-        note.regions.get_or_insert_with(|| all.into_iter().cloned().collect());
-    }
+    let regions = match first {
+        Some(first) if union.is_empty() && note.is_none() => return Some(Arc::clone(first)),
+        Some(first) if union.is_empty() => first.regions.clone(),
+        _ if union.len() > TARGETS_MAX => return note,
+        _ => Some(union.into_iter().cloned().collect()),
+    };
+    Arc::make_mut(note.get_or_insert_default()).regions = regions;
     note
 }
 
@@ -202,6 +221,14 @@ mod tests {
         assert_eq!(all.for_keys("prices", [&b"ann"[..]], None), None);
         let own = Some(Arc::new(Note { regions: Some([].into()), ..Note::default() }));
         assert_eq!(all.for_keys("users", [&b"ann"[..]], own.clone()), own);
+    }
+
+    #[test]
+    fn scoped_writes_share_one_note() {
+        let all = scopes(&["users = us ap"]);
+        let [key, tag] = [Some(&b"ann"[..]), None].map(|key| all.for_one("users", key, None));
+        assert!(Arc::ptr_eq(key.as_ref().unwrap(), tag.as_ref().unwrap()));
+        assert_eq!(named(key).as_deref(), Some("ap us"));
     }
 
     #[test]

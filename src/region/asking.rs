@@ -8,11 +8,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use weft_cache::{BootTime, Horizon};
-use weft_proto::id::{InvalidName, Label, PeerId};
+use weft_proto::id::{InvalidName, Label, PeerId, PeerName};
 use weft_proto::limits::LABEL_BYTES_MAX;
 
 use super::freshness::{Claims, Freshness};
@@ -20,11 +21,14 @@ use super::known::{Known, LiveGateway, NAMESPACE};
 use super::progress::Inquiry;
 use crate::coherence::{Behind, CacheBuilder, ConsistencyToken, ReplicatedError, ask};
 use crate::mesh::Mesh;
+use crate::view::MemberState;
 
 /// How often gateways are asked.
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(250);
 /// For how long a gateway may wait before the next one is asked: it may have stopped importing.
 const TRY_MAX: Duration = Duration::from_secs(10);
+/// The number of members that are asked at once in the search for a gateway.
+const SEARCHED_AT_ONCE: usize = 8;
 
 /// What a peer asks a gateway.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +41,8 @@ pub(super) enum Asks<'a> {
     Progress { token: &'a str, inquiry: Inquiry },
     /// Take nothing for granted that came from this region.
     Resync(&'a str),
+    /// Requests [`Regions::names`]. Gateways of `b31bfee` respond like any other peer, with `None`.
+    Names,
 }
 
 /// What any bytes may do as such a question: nothing, or they come back as they were read.
@@ -91,7 +97,8 @@ pub struct KnownRegion {
 
 /// A freshness watermark for a set of remote regions.
 ///
-/// Every record published in those regions before the watermark has been applied at this peer.
+/// Every record published in those regions before the watermark has been applied at this peer, or
+/// made up for by a flush. It bounds caches; to wait for replicated values, use [`Regions::wait`].
 /// Created by [`Regions::horizon`]. A background task updates it every 250 ms for as long as this
 /// value, a clone, or a cache that [uses it](crate::CacheBuilder::max_staleness_across) exists.
 #[doc(alias = "watermark")]
@@ -114,6 +121,29 @@ impl Mesh {
     pub async fn regions(&self) -> Result<Regions, ReplicatedError> {
         Ok(Regions::new(self, Known::open(self).await?))
     }
+
+    /// Asks one gateway of this region for the [names of the other regions](Regions::names).
+    ///
+    /// Unlike [`regions`](Self::regions), this does not make the peer a replica of the gateways'
+    /// shared state, so it suits an occasional check on many peers. Returns `None` if no gateway
+    /// responds.
+    pub async fn region_names(&self) -> Option<BTreeSet<String>> {
+        let live = self.members().into_iter().filter(|one| one.state == MemberState::Alive);
+        let peers: Vec<_> =
+            live.filter_map(|one| Some(PeerName::new(&one.name).ok()?.id())).collect();
+        let answers = stream::iter(peers).map(|peer| ask_peer(self, peer, &Asks::Names));
+        answers.buffer_unordered(SEARCHED_AT_ONCE).filter_map(std::future::ready).next().await
+    }
+}
+
+/// Sends a request to a peer. Returns `None` if it is not a gateway or has no answer.
+async fn ask_peer<A: for<'a> Deserialize<'a>>(
+    mesh: &Mesh,
+    to: PeerId,
+    asks: &Asks<'_>,
+) -> Option<A> {
+    let question = postcard::to_allocvec(asks).ok()?;
+    postcard::from_bytes(&ask(mesh.parts().0, to, NAMESPACE, question).await?).ok()?
 }
 
 impl Regions {
@@ -262,8 +292,7 @@ impl Regions {
         to: PeerId,
         asks: &Asks<'_>,
     ) -> Option<A> {
-        let question = postcard::to_allocvec(asks).ok()?;
-        postcard::from_bytes(&ask(self.mesh.parts().0, to, NAMESPACE, question).await?).ok()?
+        ask_peer(&self.mesh, to, asks).await
     }
 
     /// The first answer of a gateway.

@@ -4,10 +4,13 @@
 
 use std::io;
 
-use super::Carried;
+use weft_proto::wire::record::RecordKind;
+
 use super::frame::Frame;
+use super::freshness::moment_of;
+use super::gaps::Gaps;
 use super::import::{Importer, Neighbour, NotTaken};
-use crate::coherence::{Comparing, pass_on};
+use crate::coherence::{Comparing, Failure, is_replicated, pass_on};
 
 /// A gateway that answers.
 pub(crate) trait OtherSide: Send {
@@ -17,28 +20,82 @@ pub(crate) trait OtherSide: Send {
     fn next(&mut self) -> impl Future<Output = Option<Vec<u8>>> + Send;
 }
 
-/// What came of it.
+/// The outcome of an anti-entropy round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compared {
-    /// This region has what the other one had: so many records were missing.
+    /// This region now has everything that the remote replica had. Counts the recovered records.
     Same(usize),
-    /// It has not been told all, since the other side holds none of it or is gone.
+    /// The round was interrupted.
     InPart,
-    /// The other side writes its values in another way.
+    /// The remote replica uses a different codec or merge function.
     Disagree,
-    /// This gateway does not hold it.
+    /// The remote replica has values or versions that cannot be imported.
+    Refused,
+    /// This gateway has no replica.
     NotHeld,
+    /// The remote gateway has no synchronised replica.
+    NotHeldRemotely,
 }
 
 impl Importer {
-    /// Compares the values of one namespace.
+    /// Records in `gaps` that the import continues from a cursor instead of starting with a flush.
+    pub(crate) fn resume(&self, gaps: &Gaps) {
+        gaps.resume(self.registry.time().now(), &self.carried.replicated(&self.registry));
+    }
+
+    /// Records in `gaps` what a frame reveals about missing values.
+    pub(super) fn note_gaps(&self, gaps: &Gaps, frame: &Frame<'_>) {
+        let is_carried = |name: &&&str| self.carried.has(name);
+        match frame {
+            Frame::Lacks(names) => names.iter().filter(is_carried).for_each(|name| gaps.open(name)),
+            Frame::Clear(names) => {
+                names.iter().filter(is_carried).for_each(|name| self.note_flush(gaps, name));
+            }
+            Frame::Records(said)
+                if said.kind == RecordKind::Value as u8 && self.carried.has(said.namespace) =>
+            {
+                gaps.values_arrived(said.namespace, is_replicated(&self.registry, said.namespace));
+            }
+            &Frame::Fresh { said, age, region: None, .. } => {
+                gaps.remote_caught_up(moment_of((said, age), self.registry.time().now()));
+            }
+            _ => {}
+        }
+    }
+
+    /// Records that a flush has replaced records of a namespace, which may have included values.
+    pub(super) fn note_flush(&self, gaps: &Gaps, name: &str) {
+        if is_replicated(&self.registry, name) {
+            gaps.open(name);
+        } else {
+            // The round is retried, in case the application opens the namespace later.
+            gaps.schedule(name);
+        }
+    }
+
+    /// Runs an anti-entropy round for one namespace, and records its outcome in `gaps`.
     pub(crate) async fn compare(
+        &self,
+        from: &Neighbour,
+        gaps: &Gaps,
+        name: &str,
+        other: &mut impl OtherSide,
+    ) -> Result<Compared, NotTaken> {
+        let began = gaps.begin_round();
+        let outcome = self.run_round(from, name, other).await?;
+        gaps.end_round(name, began, outcome);
+        Ok(outcome)
+    }
+
+    async fn run_round(
         &self,
         from: &Neighbour,
         name: &str,
         other: &mut impl OtherSide,
     ) -> Result<Compared, NotTaken> {
-        let Some(mut comparing) = Comparing::begin(&self.registry, &self.publisher, name).await
+        let Self { registry, publisher, carried, .. } = self;
+        let Some(mut comparing) =
+            Comparing::begin(registry, publisher, name, carried.version_max).await
         else {
             return Ok(Compared::NotHeld);
         };
@@ -70,18 +127,11 @@ impl Importer {
             comparing.learn();
             return Ok(Compared::Same(count));
         }
-        Ok(if comparing.disagrees() { Compared::Disagree } else { Compared::InPart })
+        Ok(match comparing.failure() {
+            Some(Failure::NoReplica) => Compared::NotHeldRemotely,
+            Some(Failure::Terms) => Compared::Disagree,
+            Some(Failure::Refused) => Compared::Refused,
+            None => Compared::InPart,
+        })
     }
-}
-
-/// Whether a frame says that values may be missing.
-#[cfg(feature = "planted")]
-pub(crate) fn lacks_values(carried: &Carried, frame: &[u8]) -> bool {
-    postcard::from_bytes(frame).is_ok_and(|frame| !lacking(carried, &frame).is_empty())
-}
-
-/// Namespaces whose values may be missing here, by what a frame says.
-pub(super) fn lacking(carried: &Carried, frame: &Frame<'_>) -> Vec<String> {
-    let (Frame::Clear(names) | Frame::Lacks(names)) = frame else { return Vec::new() };
-    names.iter().filter(|name| carried.has(name)).map(|&name| name.to_owned()).collect()
 }

@@ -41,12 +41,31 @@ pub(super) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Everything that this region had published so long ago is applied here; `None` while nothing is proven.
+/// Converts a remote gateway's response to a watermark on this host's clock. `said` is the clock
+/// reading that it echoed, and `age` the age of its horizon, both in nanoseconds.
+pub(super) fn moment_of((said, age): (u64, u64), now: BootTime) -> BootTime {
+    // A reading from the future cannot be one that this host sent.
+    before(BootTime::from_nanos(said).min(now), with_margin(Duration::from_nanos(age)))
+}
+
+/// Returns whether this peer may speak for its region: it has a horizon, and no evidence of peers
+/// that the horizon should cover but does not.
+///
+/// A seed that has never answered is treated like a peer that is down. The strict policy waits for
+/// it, and the available policy leaves it out.
+pub(crate) fn covers_region(registry: &Registry) -> bool {
+    let discovered = registry.discovered.load();
+    let awaits_seeds = discovered.is_strict && !discovered.silent_seeds.is_empty();
+    !awaits_seeds && registry.horizon().proven() > discovered.last_met_at.unwrap_or(BootTime::NEVER)
+}
+
+/// Returns an age such that everything this region published that long ago is applied here, or
+/// `None` if this peer cannot [speak for the region](covers_region).
 pub(crate) async fn age_here(registry: &Registry) -> Result<Option<Duration>, PublishError> {
     // No horizon covers what waits in the own queue: it is numbered first.
     registry.token_requests().issue().await?;
-    let (proven, now) = (registry.horizon().proven(), registry.time().now());
-    Ok((proven > BootTime::NEVER).then(|| now.saturating_since(proven)))
+    let age = || registry.time().now().saturating_since(registry.horizon().proven());
+    Ok(covers_region(registry).then(age))
 }
 
 /// The streams of this region that carry what a gateway has imported, the latest first: its own, and those of the gateways before it. A
@@ -84,9 +103,7 @@ impl Moments {
         token: ConsistencyToken,
         now: BootTime,
     ) {
-        // Nobody has heard of a moment that is yet to come.
-        let said = BootTime::from_nanos(said).min(now);
-        let moment = before(said, with_margin(Duration::from_nanos(age)));
+        let moment = moment_of((said, age), now);
         let mut moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if moments.get(&region).is_none_or(|(known, _)| *known < moment) {
             moments.insert(region, (moment, token));

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,7 @@ mod connection;
 mod inquiries;
 mod links;
 mod turns;
+mod warnings;
 
 /// The error returned when [`GatewayBuilder::start`] fails. No gateway is running afterwards.
 #[derive(Debug, Error)]
@@ -135,6 +136,10 @@ struct Inner {
     carried: Arc<Carried>,
     importer: Importer,
     began: Instant,
+    /// Whether a response was withheld because no peer had found this gateway yet.
+    withheld_while_alone: AtomicBool,
+    /// By linked region: whether its first request had a cursor, which an earlier gateway issued.
+    resumed: Mutex<BTreeMap<Label, bool>>,
     figures: Figures,
     keys: BTreeMap<String, Key>,
     source_lag: Duration,
@@ -157,7 +162,8 @@ impl fmt::Debug for Inner {
 impl GatewayBuilder {
     /// Adds namespaces whose records are forwarded to and from other regions. None by default.
     ///
-    /// All gateways, in all regions, must carry the same namespaces.
+    /// All gateways, in all regions, must carry the same namespaces. They must also open every
+    /// carried [replicated namespace](Mesh::replicated), or its writes are not reported as applied.
     #[doc(alias = "forward")]
     pub fn carry(mut self, namespaces: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.carries.extend(namespaces.into_iter().map(Into::into));
@@ -254,6 +260,8 @@ impl GatewayBuilder {
             carried,
             importer,
             began: Instant::now(),
+            withheld_while_alone: AtomicBool::new(false),
+            resumed: Mutex::default(),
             figures: Figures::default(),
             keys,
             source_lag,
@@ -279,6 +287,7 @@ impl GatewayBuilder {
         }
         tasks.spawn(Arc::clone(&inner).see_to_imports());
         tasks.spawn(Arc::clone(&inner).answer(asked));
+        tasks.spawn(Arc::clone(&inner).publish_warnings());
         Ok(Gateway { inner, addr, runtime: Handle::current(), _tasks: tasks })
     }
 }

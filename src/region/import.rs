@@ -22,11 +22,11 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 use super::frame::Frame;
 use super::frame::Records;
 use super::freshness::{Carriers, Freshness, Moments};
+use super::gaps::Gaps;
 use super::known::Known;
 use super::{Carried, only_drops};
 use crate::coherence::{
-    ConsistencyToken, Outgoing, PublishError, Publisher, Registry, ReplicatedError, is_version,
-    pass_on,
+    ConsistencyToken, Outgoing, PublishError, Publisher, Registry, ReplicatedError, pass_on,
 };
 
 /// How long it may take until what an earlier importer had published is applied here.
@@ -69,13 +69,12 @@ impl Taking<'_> {
         Note { region: Some(region.clone()), via, regions, ..Note::default() }
     }
 
-    /// Nothing of what is not carried here. What can't be read, or a later version says, drops the namespace, so that it holds nothing up.
-    fn records(&self, said: &Records<'_>) -> Vec<Outgoing> {
-        let name = Namespace::new(said.namespace).ok();
-        let Some(name) = name.filter(|name| self.carried.has(name.as_str())) else {
-            return Vec::new();
-        };
-        self.readable(&name, said).unwrap_or_else(|| self.clears(&[said.namespace]))
+    /// Returns the records to publish for a frame, or `None` if it cannot be imported.
+    fn records(&self, said: &Records<'_>) -> Option<Vec<Outgoing>> {
+        match Namespace::new(said.namespace) {
+            Ok(name) if self.carried.has(name.as_str()) => self.readable(&name, said),
+            _ => Some(Vec::new()),
+        }
     }
 
     fn readable(&self, name: &Namespace, said: &Records<'_>) -> Option<Vec<Outgoing>> {
@@ -123,7 +122,7 @@ impl Taking<'_> {
                     let is_whole =
                         !matches!(said.change, ValueChange::Piece { .. } | ValueChange::Cut);
                     let is_written = said.of.is_some() && said.text().is_some();
-                    is_whole && is_written && is_version(said.version)
+                    is_whole && is_written && said.version <= self.carried.version_max
                 })
             };
             let texts = texts.iter().map(|text| text.filter(is_value).map(Vec::from));
@@ -285,13 +284,17 @@ impl Importer {
         name.map_or_else(Vec::new, |name| self.carried.values(&name, &note, texts))
     }
 
-    /// Takes in what another region says. Returns how many records were published for it.
+    /// Imports a frame, and records any missing values in `gaps`. Returns the number of records
+    /// that were published.
     pub(super) async fn take(
         &self,
         from: &Neighbour,
+        gaps: &Gaps,
         frame: &Frame<'_>,
     ) -> Result<usize, NotTaken> {
-        self.publish(from, frame, false).await
+        let count = self.publish(from, frame, Some(gaps)).await?;
+        self.note_gaps(gaps, frame);
+        Ok(count)
     }
 
     /// Waits until everything that was taken in is numbered: no peer's horizon covers what waits in this one's queue, so nothing may be
@@ -316,23 +319,28 @@ impl Importer {
         self.moments.freshness(region, self.registry.time().now())
     }
 
+    /// Publishes a frame's records. `gaps` is `None` if the frame has been imported before.
     async fn publish(
         &self,
         from: &Neighbour,
         frame: &Frame<'_>,
-        is_again: bool,
+        gaps: Option<&Gaps>,
     ) -> Result<usize, NotTaken> {
         let most = self.publisher.capacity() / 2;
         let taking = Taking {
             carried: &self.carried,
             from,
-            is_again,
+            is_again: gaps.is_none(),
             most,
             #[cfg(feature = "planted")]
             planted: self.planted,
         };
         let records = match frame {
-            Frame::Records(said) => taking.records(said),
+            // Records that cannot be read must not block the link, so a flush replaces them.
+            Frame::Records(said) => taking.records(said).unwrap_or_else(|| {
+                gaps.into_iter().for_each(|gaps| self.note_flush(gaps, said.namespace));
+                taking.clears(&[said.namespace])
+            }),
             Frame::Clear(names) => taking.clears(names),
             Frame::Position(cursor) => {
                 let token = self.number_all().await?;
@@ -362,7 +370,7 @@ impl Importer {
         frame: &Frame<'_>,
     ) -> Result<usize, NotTaken> {
         let Frame::Records(said) = frame else {
-            return self.publish(from, frame, true).await;
+            return self.publish(from, frame, None).await;
         };
         match RecordKind::ALL.get(usize::from(said.kind)) {
             // The value was right then; it may be gone, and an older one loaded.
@@ -372,11 +380,11 @@ impl Importer {
                 let (via, regions) = (said.via.clone(), None);
                 let (kind, soft, is_group) = (RecordKind::Key as u8, false, false);
                 let keys = Records { kind, soft, is_group, texts, via, regions, ..*said };
-                self.publish(from, &Frame::Records(keys), true).await
+                self.publish(from, &Frame::Records(keys), None).await
             }
             // None of them drops what was loaded.
             Some(RecordKind::Message | RecordKind::Lease | RecordKind::Value) => Ok(0),
-            _ => self.publish(from, frame, true).await,
+            _ => self.publish(from, frame, None).await,
         }
     }
 
@@ -385,10 +393,11 @@ impl Importer {
     pub(crate) async fn take_bytes(
         &self,
         from: &Neighbour,
+        gaps: &Gaps,
         frame: &[u8],
     ) -> Result<usize, NotTaken> {
         let frame = postcard::from_bytes(frame).expect("invariant: an exporter's own frame");
-        self.take(from, &frame).await
+        self.take(from, gaps, &frame).await
     }
 
     /// How far the streams of a region are in this one, once all of that is applied here. `None` where that is not known, or an importer

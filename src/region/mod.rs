@@ -21,6 +21,7 @@
 //! | `freshness` | Cross-region freshness watermarks |
 //! | `values` | Export of replicated values |
 //! | `comparing` | Anti-entropy between regions |
+//! | `gaps` | Replicated namespaces in which an import may have missed values |
 //! | `later` | Repeated invalidation for lagging database replicas |
 //! | `status` | Gateway status and metrics |
 
@@ -30,6 +31,7 @@ mod comparing;
 mod export;
 mod frame;
 mod freshness;
+mod gaps;
 mod gateway;
 mod import;
 mod key;
@@ -45,20 +47,24 @@ use std::collections::BTreeSet;
 
 use weft_proto::id::{KeyHasher, Label};
 use weft_proto::wire::record::RecordKind;
+use weft_proto::wire::value::VERSION_MAX;
 
+use crate::coherence::{Registry, is_replicated};
 use crate::watch::Cursor;
 
 pub(crate) use self::asking::any_asks;
 pub use self::asking::{KnownRegion, RegionHorizon, Regions};
 #[cfg(feature = "planted")]
-pub(crate) use self::comparing::{Compared, OtherSide, lacks_values};
+pub(crate) use self::comparing::{Compared, OtherSide};
 #[cfg(feature = "planted")]
 pub(crate) use self::export::{Exporter, Source};
 pub(crate) use self::frame::any_frame;
 #[cfg(feature = "planted")]
 pub(crate) use self::frame::{Frames, fresh, in_frames, inquiry, is_inquiry};
 #[cfg(feature = "planted")]
-pub(crate) use self::freshness::{Claims, age_here};
+pub(crate) use self::freshness::{Claims, age_here, covers_region};
+#[cfg(feature = "planted")]
+pub(crate) use self::gaps::Gaps;
 pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
 #[cfg(feature = "planted")]
 pub(crate) use self::import::{Importer, Neighbour};
@@ -69,6 +75,13 @@ pub use self::operation::{Operation, OperationError, Wait};
 pub use self::progress::{InvalidStage, Progress, Stage};
 pub use self::status::{GatewayStatus, RegionStatus};
 
+/// The greatest version of a replicated value that a gateway imports: the year 4199.
+///
+/// Later writes inherit a version, so one close to [`VERSION_MAX`] would leave no room for them.
+/// The limit must not depend on a clock: one replica with a wrong clock raises the versions of all
+/// healthy writers in its region, and the gateway's own clock may be wrong too.
+const IMPORTED_VERSION_MAX: u64 = VERSION_MAX / 2;
+
 /// The namespaces whose records cross, and how their keys are hashed.
 #[derive(Debug)]
 pub(crate) struct Carried {
@@ -76,15 +89,22 @@ pub(crate) struct Carried {
     here: Label,
     names: BTreeSet<String>,
     hasher: KeyHasher,
+    /// [`IMPORTED_VERSION_MAX`], unless the simulator lowers it to inject a bug.
+    pub(crate) version_max: u64,
 }
 
 impl Carried {
     pub(crate) const fn new(here: Label, names: BTreeSet<String>, hasher: KeyHasher) -> Self {
-        Self { here, names, hasher }
+        Self { here, names, hasher, version_max: IMPORTED_VERSION_MAX }
     }
 
     fn has(&self, name: &str) -> bool {
         self.names.contains(name)
+    }
+
+    /// Returns the carried namespaces that this peer replicates.
+    fn replicated(&self, registry: &Registry) -> Vec<&str> {
+        self.names.iter().map(String::as_str).filter(|name| is_replicated(registry, name)).collect()
     }
 
     /// A cursor, and whose it is: of a gateway that carries just these. One that carried less has passed over the rest.

@@ -4,7 +4,6 @@
 //! the writer's region can query it at any time, even after a gateway failover.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::identity;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -338,6 +337,31 @@ impl Wait<'_> {
         self
     }
 
+    /// Limits the wait to the regions that receive `parts`, for a write that consists of several
+    /// invalidations in one namespace.
+    ///
+    /// This publishes nothing. See [`combine`](Self::combine) for which regions are awaited.
+    pub fn covering<'p, 'i: 'p, K: 'p>(
+        mut self,
+        parts: impl IntoIterator<Item = &'p Invalidate<'i, K>>,
+    ) -> Self {
+        self.scopes = parts.into_iter().flat_map(Invalidate::regions).collect();
+        self
+    }
+
+    /// Returns the regions to wait for, given the regions that receive each part of a write.
+    ///
+    /// A wait for all regions includes every region that receives some part. A
+    /// [quorum](Self::quorum) counts only the regions that receive all parts. Use this to wait once
+    /// for a write that was [checked](Self::check) and published in batches.
+    pub fn combine(
+        parts: impl IntoIterator<Item = BTreeSet<String>>,
+        is_quorum: bool,
+    ) -> BTreeSet<String> {
+        let combined = |all: BTreeSet<_>, part| if is_quorum { &all & &part } else { &all | &part };
+        parts.into_iter().reduce(combined).unwrap_or_default()
+    }
+
     /// Sets the timeout, which includes any wait for capacity in the publish queue.
     ///
     /// The default is 30 seconds for [`Invalidate::wait`] and 60 seconds otherwise. Values above
@@ -371,17 +395,6 @@ impl Wait<'_> {
         if let Some(namespace) = self.namespace.as_ref().filter(stays) {
             return Err(OperationError::NotCarried(namespace.clone()));
         }
-        let crosses = |region: &String| {
-            let is_in = |to: &Arc<[Label]>| to.iter().any(|name| name.as_str() == region);
-            let mut parts = self.scopes.iter().map(|scope| scope.as_ref().is_none_or(is_in));
-            // A region that gets nothing of some keys can't stand for another one.
-            let goes =
-                if self.quorum.is_some() { parts.all(identity) } else { parts.any(identity) };
-            goes && region != self.regions.own()
-        };
-        if let Some(region) = self.named.iter().flatten().find(|region| !crosses(region)) {
-            return Err(OperationError::NotSentTo(region.clone()));
-        }
         let mut awaited = self.named.clone().unwrap_or_else(|| {
             let scoped =
                 self.scopes.iter().flatten().flat_map(|to| to.iter().map(ToString::to_string));
@@ -390,7 +403,15 @@ impl Wait<'_> {
         if awaited.is_empty() {
             return Err(OperationError::NoRegions);
         }
-        awaited.retain(crosses);
+        awaited.remove(self.regions.own());
+        let receivers = |scope: &Option<Arc<[Label]>>| match scope {
+            Some(to) => &awaited & &to.iter().map(ToString::to_string).collect(),
+            None => awaited.clone(),
+        };
+        let awaited = Self::combine(self.scopes.iter().map(receivers), self.quorum.is_some());
+        if let Some(region) = self.named.iter().flatten().find(|name| !awaited.contains(*name)) {
+            return Err(OperationError::NotSentTo(region.clone()));
+        }
         if awaited.is_empty() && self.quorum.is_none() {
             return Err(OperationError::StaysHere);
         }

@@ -13,7 +13,7 @@ use thiserror::Error;
 use weft_proto::id::PeerId;
 
 use super::import::Importer;
-use crate::coherence::{PublishError, has_reached};
+use crate::coherence::{PublishError, has_reached, has_values};
 
 /// Peers that are asked at a time: their answers fit into any socket buffer.
 const ASKED_AT_ONCE: usize = 128;
@@ -33,10 +33,11 @@ pub enum Stage {
     Sent,
     /// A gateway in the writer's region has received the write.
     Exported,
-    /// A gateway in the remote region has republished the write there.
+    /// A gateway in the remote region has republished the write there. If replicated values were
+    /// lost on the way, anti-entropy has recovered them.
     Imported,
     /// Every peer that the remote gateway considers live has applied the write, or has flushed the
-    /// entries it could affect.
+    /// cache entries it could affect. Replicas have the written value, or one that wins over it.
     Applied,
 }
 
@@ -72,10 +73,13 @@ pub struct Progress {
     /// The latest stage the write is known to have reached.
     pub stage: Stage,
     /// Live peers in that region that were asked and have not confirmed the write (at most 16).
+    ///
+    /// Under the strict horizon policy, this includes seeds that have never answered the gateway.
     pub laggards: Vec<String>,
     /// Peers in that region that are considered down and are not waited for (at most 16).
     ///
-    /// A peer that is only partitioned applies the write when it reconnects.
+    /// A peer that is only partitioned applies the write when it reconnects. Under the available
+    /// horizon policy, this includes seeds that have never answered the gateway.
     pub down: Vec<String>,
 }
 
@@ -100,14 +104,24 @@ pub(super) struct Inquiry {
 }
 
 impl Importer {
-    /// Those of these peers that don't say, within a second or so, that they have all that is imported by now.
-    pub(crate) async fn laggards(&self, peers: Vec<PeerId>) -> Result<Vec<PeerId>, PublishError> {
+    /// Returns the `peers` that do not confirm, within about a second, that they have applied
+    /// everything imported so far. Replicas are checked in `namespace`, or in all carried ones.
+    pub(crate) async fn laggards(
+        &self,
+        peers: Vec<PeerId>,
+        namespace: Option<&str>,
+    ) -> Result<Vec<PeerId>, PublishError> {
         let token = self.number_all().await?;
         #[cfg(feature = "planted")]
         let token = if self.planted.unasked { Default::default() } else { token };
-        let token = &token;
-        let lags =
-            |peer| async move { (!has_reached(&self.registry, peer, token).await).then_some(peer) };
+        let mut replicated = self.carried.replicated(&self.registry);
+        replicated.retain(|name| namespace.is_none_or(|only| only == *name));
+        let (registry, token, replicated) = (&self.registry, &token, &replicated);
+        let lags = |peer| async move {
+            let has_all = has_reached(registry, peer, token).await
+                && has_values(registry, peer, replicated).await;
+            (!has_all).then_some(peer)
+        };
         let answers = stream::iter(peers).map(lags).buffer_unordered(ASKED_AT_ONCE);
         Ok(answers.filter_map(std::future::ready).collect().await)
     }

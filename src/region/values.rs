@@ -43,30 +43,32 @@ impl Values {
         (origin, seq): (Origin, u64),
         text: &[u8],
     ) -> Told {
-        let Some(said) = ValueRecord::read(text) else { return Told::Nothing };
+        let Some(said) = ValueRecord::read(text) else {
+            return self.missing(namespace, origin, seq);
+        };
         match said.change {
-            ValueChange::Cut => {
-                self.last.insert((Arc::clone(namespace), origin), seq);
-                Told::Missing
-            }
+            ValueChange::Cut => self.missing(namespace, origin, seq),
             ValueChange::Piece { place: (at, of), .. } => {
                 match self.pieces.add((origin, seq), &said.change) {
-                    (Some((last, text)), _) => {
-                        let said = ValueRecord::read(&text);
-                        said.map_or(Told::Nothing, |said| {
-                            self.text(namespace, (origin, last), said)
-                        })
-                    }
+                    (Some((last, text)), _) => match ValueRecord::read(&text) {
+                        Some(said) => self.text(namespace, (origin, last), said),
+                        None => self.missing(namespace, origin, last),
+                    },
                     // They come in their order: the first ones are gone.
                     (None, is_full) if is_full || at + 1 == of => {
-                        self.last.insert((Arc::clone(namespace), origin), seq);
-                        Told::Missing
+                        self.missing(namespace, origin, seq)
                     }
                     _ => Told::Nothing,
                 }
             }
             _ => self.text(namespace, (origin, seq), said),
         }
+    }
+
+    /// Skips a record that cannot be exported, so that no later record claims to cover it.
+    fn missing(&mut self, namespace: &Arc<str>, origin: Origin, seq: u64) -> Told {
+        self.last.insert((Arc::clone(namespace), origin), seq);
+        Told::Missing
     }
 
     fn text(
@@ -97,6 +99,12 @@ mod tests {
     use weft_proto::wire::value::{Tags, VALUE_BYTES_MAX};
 
     use super::*;
+
+    #[test]
+    fn export_reports_unreadable_record_as_missing() {
+        let (name, origin) = (Arc::from("carts"), Origin { peer: PeerId(1), boot: Boot(2) });
+        assert_eq!(Values::default().tell(&name, (origin, 1), b"unreadable"), Told::Missing);
+    }
 
     #[test]
     fn each_record_says_which_it_is_and_from_where_on_none_is_left_out() {

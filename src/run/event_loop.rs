@@ -296,6 +296,13 @@ impl EventLoop {
     fn use_seeds(&mut self, moment: Now) {
         let seeds = self.seeds.borrow_and_update().clone();
         self.diagnostics.seeds(&seeds.addrs, self.peer.node.config().addr);
+        let bound = self.io.sockets.port.local_addr();
+        let is_own = |seed: &std::net::SocketAddr| {
+            let is_local = || bound.ip().is_unspecified() && crate::net::is_here(seed.ip());
+            *seed == bound || seed.port() == bound.port() && is_local()
+        };
+        let others = seeds.addrs.iter().copied().filter(|seed| !is_own(seed));
+        self.peer.discovery.set_seeds(others.collect(), seeds.unresolved);
         self.peer.node.set_seeds(moment, seeds.addrs);
         self.seed_warnings = seeds.warnings;
         self.view_stale = true;

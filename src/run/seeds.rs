@@ -156,6 +156,8 @@ impl fmt::Display for SeedSpec {
 pub(crate) struct Seeds {
     /// In order, without repeats, at most [`SEED_ADDRS_MAX`].
     pub(crate) addrs: Vec<SocketAddr>,
+    /// Host names that have never resolved, and files that have never been read.
+    pub(crate) unresolved: Vec<String>,
     /// What stands in the way now; each is also logged once when it appears.
     pub(crate) warnings: Vec<String>,
 }
@@ -182,6 +184,8 @@ impl Resolver {
         for spec in &specs {
             if let SeedSpec::Addr(addr) = spec {
                 found.addrs.insert(*addr);
+            } else {
+                found.unresolved.insert(spec.to_string());
             }
         }
         let (publish, seeds) = watch::channel(found.bounded());
@@ -260,6 +264,7 @@ impl State {
 #[derive(Default)]
 struct Found {
     addrs: BTreeSet<SocketAddr>,
+    unresolved: BTreeSet<String>,
     warnings: Vec<String>,
 }
 
@@ -273,6 +278,7 @@ impl Found {
         }
         Seeds {
             addrs: self.addrs.into_iter().take(SEED_ADDRS_MAX).collect(),
+            unresolved: self.unresolved.into_iter().collect(),
             warnings: self.warnings,
         }
     }
@@ -288,6 +294,9 @@ async fn resolve_all(known: &mut Known, specs: &[SeedSpec]) -> Seeds {
         _ => None,
     }) {
         from_files.extend(lines_of(path, known, &mut found.warnings).await);
+        if !known.files.contains_key(path) {
+            found.unresolved.insert(format!("file:{}", path.display()));
+        }
     }
     let all = specs.iter().filter(|spec| !matches!(spec, SeedSpec::File(_))).chain(&from_files);
     let count = all.clone().count();
@@ -390,7 +399,11 @@ async fn look_up(hosts: BTreeSet<(String, u16)>, known: &mut Known, found: &mut 
                 found.warnings.push(format!("seed {}:{} {problem}", host.0, host.1));
             }
         }
-        found.addrs.extend(known.hosts.get(&host).into_iter().flatten());
+        if let Some(addrs) = known.hosts.get(&host) {
+            found.addrs.extend(addrs);
+        } else {
+            found.unresolved.insert(format!("{}:{}", host.0, host.1));
+        }
     }
 }
 
@@ -483,6 +496,7 @@ mod tests {
         let found = settle(&mut seeds, |seeds| !seeds.warnings.is_empty()).await;
         assert_eq!(found.addrs.len(), 1);
         assert!(found.warnings[0].contains("does not resolve"), "{found:?}");
+        assert_eq!(found.unresolved, [bad]);
         let again = timeout(Duration::from_millis(200), seeds.changed()).await;
         assert!(again.is_err(), "the same result is not sent again");
         resolver.stop().await;

@@ -211,7 +211,8 @@ impl Process {
 
     /// Looks up the addresses of its seeds.
     pub(super) fn resolve(&mut self, wire: &Wire) {
-        let seeds = self.seeds.iter().map(|&host| wire.addr(host)).collect();
+        let seeds: Vec<_> = self.seeds.iter().map(|&host| wire.addr(host)).collect();
+        self.peer.discovery.set_seeds(seeds.iter().copied().collect(), Vec::new());
         self.peer.node.set_seeds(self.clock.now(), seeds);
     }
 

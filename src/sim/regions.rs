@@ -6,6 +6,8 @@
 //! differs from the source.
 
 mod claims;
+#[cfg(test)]
+mod claims_tests;
 mod links;
 mod operations;
 mod scopes;
@@ -29,7 +31,7 @@ use weft_proto::wire::note::Priority;
 
 use self::links::Link;
 use self::scopes::{Astray, Scope};
-use self::trouble::{CALENDARS_WRONG_BY, Rates, Trouble, WRONG_CALENDARS};
+use self::trouble::{Rates, Trouble, draw_clock_skew};
 use self::values::{Change, Compares};
 use super::campaign::caught;
 use super::draw::Draw;
@@ -38,7 +40,7 @@ use super::random_run::QUEUE_AMPLE;
 use super::world::Sim;
 use crate::coherence::{Cache, Replicated, Reservation};
 use crate::region::{
-    Carried, Claims, Exporter, Frames, Importer, Known, Neighbour, Source, age_here, fresh,
+    Carried, Claims, Exporter, Frames, Gaps, Importer, Known, Neighbour, Source, age_here, fresh,
     in_frames,
 };
 use crate::watch::{FlushCause, Flushes, Order, Part, Unpacker, WatchBatch, WatchFilter, read};
@@ -112,6 +114,7 @@ struct Region {
     life: Life,
     /// Of its names, the first so many are gateways'.
     gateways: usize,
+    peers: usize,
     trouble: Trouble,
     /// By process.
     caches: Vec<Cache<u32>>,
@@ -131,12 +134,16 @@ struct Region {
 }
 
 /// How processes of a region start.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Life {
     log_age: Option<Duration>,
     /// Horizons wait for whoever is gone: then also a split region promises nothing that does not hold.
     is_strict: bool,
     planted: Planted,
+    /// Injected bug: only gateways are seeds, so a restarted one cannot miss an application peer.
+    few_seeds: bool,
+    /// Injected bug: gateways refuse versions that are more than a day ahead of their wall clocks.
+    versions_refused: bool,
 }
 
 /// A write of a key that has returned: when, where, and the version.
@@ -174,6 +181,10 @@ struct World {
     truth: Vec<u32>,
     scopes: Vec<Scope>,
     changes: Vec<Change>,
+    /// Whether inquiries concern replicated values or cached items. Random unless set.
+    inquires_about_values: Option<bool>,
+    /// The number of inquiries that ended as applied.
+    applied: usize,
     /// The same time as `now`, for those who wait.
     clock: Arc<AtomicU64>,
     draw: Draw,
@@ -190,6 +201,7 @@ impl Region {
             name: Label::new(name).expect("invariant: a name"),
             life,
             gateways,
+            peers,
             trouble: Trouble::default(),
             caches: Vec::new(),
             carts: Vec::new(),
@@ -213,25 +225,26 @@ impl Region {
     }
 
     fn start(&mut self, place: usize, draw: &mut Draw) {
-        let Life { log_age, is_strict, planted } = self.life;
+        let Life { log_age, is_strict, planted, few_seeds, versions_refused } = self.life;
         let mut options = StartOptions::new(format!("{}-{place}", self.name));
         (options.host, options.log_age, options.strict) = (Some(place), log_age, is_strict);
         options.queue_records = QUEUE_AMPLE;
-        if draw.chance(WRONG_CALENDARS) {
-            options.calendar_wrong = (draw.time(CALENDARS_WRONG_BY), draw.chance(0.5));
-        }
+        options.seeds = Some((0..if few_seeds { self.gateways } else { self.peers }).collect());
+        options.calendar_wrong = draw_clock_skew(draw);
         let at = self.sim.start_with(options);
         let process = &self.sim.processes[at.0];
         let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
         let names = [NAMESPACE, values::NAMESPACE].map(ToOwned::to_owned);
-        let carried =
-            Arc::new(Carried::new(self.name.clone(), names.into(), publisher.hasher().clone()));
+        let mut carried = Carried::new(self.name.clone(), names.into(), publisher.hasher().clone());
+        if versions_refused {
+            carried.version_max = (self.sim.time_at(at).wall.as_millis() + 86_400_000) << 16;
+        }
         let known = Known::of(self.sim.replicated(at, "weft.regions", HELD_BYTES));
         self.importers.push(Importer {
             registry,
             publisher,
             known,
-            carried,
+            carried: Arc::new(carried),
             carriers: Arc::default(),
             moments: Arc::default(),
             planted,
@@ -318,7 +331,7 @@ impl World {
     fn new(seed: u64, planted: Planted, size: Size) -> Self {
         let mut draw = Draw::new(seed);
         let log_age = draw.chance(0.4).then(|| draw.time(LOG_AGES));
-        let life = Life { log_age, is_strict: draw.chance(0.5), planted };
+        let life = Life { log_age, is_strict: draw.chance(0.5), planted, ..Life::default() };
         let is_small = size == Size::Small;
         let count = 2 + draw.below(if is_small { 2 } else { REGIONS_MAX - 1 });
         let region = |name: &&str| {
@@ -351,6 +364,8 @@ impl World {
             truth: vec![0; KEYS],
             scopes,
             changes: Vec::new(),
+            inquires_about_values: None,
+            applied: 0,
             clock: Arc::default(),
             draw,
             planted: life.planted,

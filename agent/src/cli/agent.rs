@@ -130,22 +130,20 @@ async fn live(
 
 /// Warns of scopes that name a region which no gateway knows: where that is a slip, the one that was meant hears nothing.
 async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
-    if !config.scopes.value.is_empty()
-        && let Ok(regions) = mesh.regions().await
-    {
-        loop {
-            tokio::time::sleep(SCOPES_CHECKED_EVERY).await;
-            let known = regions.names();
-            let is_unknown =
-                |name: &&str| *name != config.region.value.as_str() && !known.contains(*name);
-            for scope in config.scopes().filter(|_| !known.is_empty()) {
-                if let Some(region) = scope.regions().into_iter().flatten().find(is_unknown) {
-                    warn!(%scope, region, "scope names an unknown region; check its spelling");
-                }
+    if config.scopes.value.is_empty() {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(SCOPES_CHECKED_EVERY).await;
+        let known = mesh.region_names().await.unwrap_or_default();
+        let is_unknown =
+            |name: &&str| *name != config.region.value.as_str() && !known.contains(*name);
+        for scope in config.scopes().filter(|_| !known.is_empty()) {
+            if let Some(region) = scope.regions().into_iter().flatten().find(is_unknown) {
+                warn!(%scope, region, "scope names an unknown region; check its spelling");
             }
         }
     }
-    std::future::pending().await
 }
 
 /// Connects this region with others, if it is to do that. Ends if it can't.

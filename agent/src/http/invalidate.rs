@@ -48,8 +48,8 @@ pub(super) async fn invalidate(
                 "\"all\" cannot be combined with keys, tags, prefixes or patterns",
             ));
         }
-        let all = || mesh.invalidate_all(namespace).cancel_on_drop();
-        return wait(&admin, &request, &extra_time, all(), publish(&request, vec![all()])).await;
+        let all = mesh.invalidate_all(namespace).cancel_on_drop();
+        return wait(&admin, &request, &extra_time, vec![all]).await;
     }
     if count == 0 {
         return Err(ApiError::bad_request(
@@ -66,13 +66,6 @@ pub(super) async fn invalidate(
         .map(|digits| from_hex(digits).ok_or_else(no_hex))
         .collect::<Result<_, _>>()?;
     let keys = keys.iter().map(String::as_bytes).chain(bytes.iter().map(Vec::as_slice));
-    // What is no key goes wherever any key may; a quorum is of the regions that get everything.
-    let is_quorum = request.wait.as_ref().is_some_and(|wait| wait.quorum.is_some());
-    let broad = tags.iter().chain(prefixes).chain(patterns).next();
-    let whole = match broad.filter(|_| !is_quorum || keys.clone().next().is_none()) {
-        Some(text) => mesh.invalidate_prefix(namespace, text.as_bytes()),
-        None => mesh.invalidate_keys(namespace, keys.clone()),
-    };
     let keys = keys.map(|key| mesh.invalidate(namespace, key));
     let tags = tags.iter().map(|tag| mesh.invalidate_tag(namespace, tag.as_bytes()));
     let prefixes =
@@ -82,7 +75,7 @@ pub(super) async fn invalidate(
     // A rejected request must publish nothing, and a 503 must count exactly what was published.
     let all =
         keys.chain(tags).chain(prefixes).chain(patterns).map(Invalidate::cancel_on_drop).collect();
-    wait(&admin, &request, &extra_time, whole.cancel_on_drop(), publish(&request, all)).await
+    wait(&admin, &request, &extra_time, all).await
 }
 
 /// Refuses what names other regions, and would not get there.
@@ -125,42 +118,36 @@ fn warnings(admin: &Admin, request: &InvalidateRequest) -> Vec<String> {
     [replicated, list, decomposed].into_iter().flatten().collect()
 }
 
-/// Publishes, and then waits for other regions if the request asks for that.
-///
-/// `whole` is never published. It reaches the same regions as the request, and determines which
-/// ones to wait for.
+/// Publishes the parts of a request, and waits for other regions if the request asks for that.
 async fn wait<K: AsRef<[u8]> + Send>(
     admin: &Admin,
     request: &InvalidateRequest,
     extra_time: &ExtraTime,
-    whole: Invalidate<'_, K>,
-    publishes: impl Future<Output = Result<InvalidateAnswer, ApiError>>,
+    all: Vec<Invalidate<'_, K>>,
 ) -> Result<Json<InvalidateAnswer>, ApiError> {
+    let all: Vec<_> = all.into_iter().map(|invalidate| said(request, invalidate)).collect();
+    let checked = all.iter().try_for_each(Invalidate::check);
+    checked.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let warnings = warnings(admin, request);
     let Some(asked) = &request.wait else {
-        return Ok(Json(InvalidateAnswer { warnings, ..publishes.await? }));
+        return Ok(Json(InvalidateAnswer { warnings, ..publish(request, all).await? }));
     };
     let (_place, regions) = (admit(admin, asked, extra_time).await?, regions(admin).await?);
-    let awaited = as_asked(said(request, whole).wait(regions, asked.stage), asked).check()?;
-    let awaited = Vec::from_iter(awaited);
+    let wait = || as_asked(regions.wait(asked.stage), asked).namespace(&request.namespace);
+    let awaited = Vec::from_iter(wait().covering(&all).check()?);
     check_targets(admin, &awaited).await?;
-    let done = publishes.await?;
-    let wait = as_asked(regions.wait(asked.stage), asked).namespace(&request.namespace);
-    let operation = answer(wait.in_regions(awaited)).await;
+    let done = publish(request, all).await?;
+    let operation = answer(wait().in_regions(awaited)).await;
     let operation = Some(operation.map_err(|error| error.after_publishing(done.published))?);
     Ok(Json(InvalidateAnswer { operation, warnings, ..done }))
 }
 
-/// One after another, if none of them is refused for what it says. What is to be waited for is waited for
-/// at the last: whoever has applied that has applied them all.
+/// Publishes validated invalidations in order. Only the last one waits for acknowledgements,
+/// because a peer that has applied it has applied them all.
 async fn publish<K: AsRef<[u8]> + Send>(
     request: &InvalidateRequest,
-    all: Vec<Invalidate<'_, K>>,
+    mut all: Vec<Invalidate<'_, K>>,
 ) -> Result<InvalidateAnswer, ApiError> {
-    let all = all.into_iter().map(|invalidate| said(request, invalidate));
-    let mut all: Vec<_> = all.collect();
-    let checked = all.iter().try_for_each(Invalidate::check);
-    checked.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let published = all.len();
     let last = match (request.acked, all.pop()) {
         (Some(peers), Some(last)) => Some(acked(request, last.acked(peers))?),

@@ -266,6 +266,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             map,
             standing: watch::Sender::new(standing),
             holders: 0.into(),
+            is_recovering: false.into(),
             conflicts: 0.into(),
             ignored: 0.into(),
             own: Own { writer: random(), ..Own::default() }.into(),

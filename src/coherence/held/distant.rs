@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use weft_proto::id::{Boot, Origin, PeerId};
@@ -16,7 +17,6 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::time::Instant;
 use weft_proto::wire::value::{RecordRange, RecordRanges, Tags, ValueChange, ValueRecord};
 
-use super::holding::VERSION_SHIFT;
 use super::map::{Entry, Stamp};
 use super::round::Round;
 use super::says::{Says, lives_ms};
@@ -26,20 +26,27 @@ use super::snapshot::Noted;
 use super::space::{Space, Standing};
 use super::write::Place;
 use super::{serve, share};
-use crate::coherence::blocks::calendar;
 use crate::coherence::publisher::Publisher;
 use crate::coherence::registry::Registry;
-use crate::log;
 
 /// Bytes of values in one answer, and in each of its messages: more of them would wait for each other on a long way.
 const ANSWER_BYTES: usize = 4 << 20;
 const MESSAGE_BYTES: usize = 256 << 10;
-/// How far the calendars of regions may differ. What says more would leave nobody here a greater version.
-const CALENDARS_APART: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Whether another region can have written with this version.
-pub(crate) fn is_version(version: u64) -> bool {
-    u128::from(version) <= (calendar() + CALENDARS_APART).as_millis() << VERSION_SHIFT
+/// Why a round with another region cannot complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The remote gateway has no synchronised replica.
+    NoReplica,
+    /// The remote replica uses a different codec or merge function.
+    Terms,
+    /// A version exceeds the limit, or a value cannot be encoded as a record.
+    Refused,
+}
+
+/// Returns whether this peer has a replica of a namespace.
+pub(crate) fn is_replicated(registry: &Registry, name: &str) -> bool {
+    registry.spaces().opened(name).is_some()
 }
 
 /// Tells one holding from the next: what one has seen says nothing of the other's values.
@@ -84,6 +91,10 @@ pub(crate) async fn answer(
         Says::Holds { .. } => vec![holds(&place, false)],
         Says::AskSeen { round, after, .. } => {
             let Ok(Noted { seen, greatest }) = place.noted().await else { return Vec::new() };
+            // The remote gateway takes a completed round as proof that it lacks nothing.
+            if after.is_none() && space.is_recovering.load(Relaxed) {
+                return vec![Says::Nothing.bytes(name, now)];
+            }
             let known = (greatest, space.map.cleared());
             vec![serve::seen(&seen, (round, life(space)), after, known, room)]
         }
@@ -104,8 +115,11 @@ pub(crate) struct Comparing {
     /// What the values here reflected when it began.
     seen: Seen,
     greatest: u64,
-    /// Whether the other writes its values as they are written here, once it has said how.
-    agrees: Option<bool>,
+    /// The greatest version that may be imported.
+    version_max: u64,
+    /// Whether the remote replica has confirmed that it uses the same codec and merge function.
+    agrees: bool,
+    failure: Option<Failure>,
     is_over: bool,
     /// Records that reach no value at once, since they are long.
     late: BTreeSet<Dot>,
@@ -117,6 +131,7 @@ impl Comparing {
         registry: &Arc<Registry>,
         publisher: &Publisher,
         name: &str,
+        version_max: u64,
     ) -> Option<Self> {
         let place = place(registry, publisher, name)?;
         let mut standing = place.space().standing.subscribe();
@@ -127,8 +142,8 @@ impl Comparing {
         // Truncation: any number will do that was not used lately.
         let number = place.now() as u32;
         let round = Round::new(with, number, Duration::ZERO, place.space().limit);
-        let (agrees, is_over, late) = (None, false, BTreeSet::new());
-        Some(Self { place, round, seen, greatest, agrees, is_over, late })
+        let (agrees, failure, is_over, late) = (false, None, false, BTreeSet::new());
+        Some(Self { place, round, seen, greatest, version_max, agrees, failure, is_over, late })
     }
 
     /// The next question; none when it is over.
@@ -137,7 +152,7 @@ impl Comparing {
         let is_empty = self.place.space().map.len() == 0;
         let says = if self.is_over {
             return None;
-        } else if self.agrees.is_some() {
+        } else if self.agrees {
             self.round.ask(Instant::from_nanos(now), is_empty).ok()?
         } else {
             holds(&self.place, true)
@@ -157,24 +172,15 @@ impl Comparing {
         let space = self.place.space();
         let mut lacking = Vec::new();
         let goes_on = match says {
-            Says::Holds { terms, .. } => {
-                let agrees = terms == space.terms;
-                self.agrees = Some(agrees);
-                if !agrees {
-                    let (ours, namespace) = (space.terms.clone(), space.name.to_string());
-                    log::warn!(
-                        namespace,
-                        theirs = terms,
-                        ours,
-                        "another region uses a different codec or merge function; its values are not synchronised"
-                    );
-                }
-                agrees
+            Says::Nothing => self.fail(Failure::NoReplica),
+            Says::Holds { terms, .. } if terms != space.terms => self.fail(Failure::Terms),
+            Says::Holds { .. } => {
+                self.agrees = true;
+                true
             }
-            Says::Seen { greatest, cleared, life, .. }
-                if !self.round.is_of(life) || !is_version(greatest.max(cleared)) =>
-            {
-                false
+            Says::Seen { life, .. } if !self.round.is_of(life) => false,
+            Says::Seen { greatest, cleared, .. } if greatest.max(cleared) > self.version_max => {
+                self.fail(Failure::Refused)
             }
             Says::Seen { greatest, cleared, is_last, ranges, .. } => {
                 self.greatest = self.greatest.max(greatest);
@@ -210,6 +216,12 @@ impl Comparing {
         (lacking, is_last)
     }
 
+    /// Records why the round fails. Returns `false`, because there is nothing more to ask.
+    const fn fail(&mut self, failure: Failure) -> bool {
+        self.failure = Some(failure);
+        false
+    }
+
     /// What the other has with these hashes and this region lacks, and what that one knows to be gone.
     fn compare(&mut self, hashes: (u64, u64), theirs: &[Entry], lacking: &mut Vec<Vec<u8>>) {
         let (mut ours, now) = (Vec::new(), self.place.now());
@@ -234,26 +246,30 @@ impl Comparing {
                     .extend(ValueRecord { version: 1, key: gone.key(), of: None, change }.text());
             }
         }
-        for new in theirs.iter().filter(|one| is_new(one.dot()) && is_version(one.stamp.version)) {
-            if beside(&ours, new).is_none_or(|(dot, _)| dot != new.dot())
-                && let Some(text) = text_of(new, now)
-            {
-                if text.len() > KEY_BYTES_MAX {
-                    self.late.insert(new.dot());
-                }
-                lacking.push(text);
+        for new in theirs.iter().filter(|one| is_new(one.dot())) {
+            if beside(&ours, new).is_some_and(|(dot, _)| dot == new.dot()) {
+                continue;
             }
+            let Some(text) = text_of(new, now).filter(|_| new.stamp.version <= self.version_max)
+            else {
+                self.failure = Some(Failure::Refused);
+                continue;
+            };
+            if text.len() > KEY_BYTES_MAX {
+                self.late.insert(new.dot());
+            }
+            lacking.push(text);
         }
     }
 
-    /// Whether the other writes its values in another way.
-    pub(crate) fn disagrees(&self) -> bool {
-        self.agrees == Some(false)
+    /// Returns why the round cannot complete, if the reason is known.
+    pub(crate) const fn failure(&self) -> Option<Failure> {
+        self.failure
     }
 
-    /// Whether all was compared.
+    /// Returns whether every remote value was compared, and returned as a record if it was missing.
     pub(crate) fn is_done(&self) -> bool {
-        self.round.is_done()
+        self.failure.is_none() && self.round.is_done()
     }
 
     /// What the other had seen, this region has seen too. To be called when all is compared, and everything is applied here that was

@@ -38,6 +38,9 @@ use super::space::{Space, Standing};
 pub(super) const VERSION_SHIFT: u32 = 16;
 /// How often a member is asked that has not said what it holds, and a holder that is not whole.
 const ASK_EVERY: Duration = Duration::from_millis(200);
+/// How often to ask other unsynchronised replicas. They announce it when they become synchronised,
+/// so asking only makes up for a lost announcement.
+const ASK_PARTIAL_EVERY: Duration = Duration::from_secs(5);
 /// Whoever has not answered so often holds nothing: it may be of a version that knows no held values.
 const ASKS_MAX: u32 = 15;
 /// Nobody has come for so long when a holder takes itself for the first, and when it has met nobody yet but looks
@@ -510,6 +513,10 @@ impl Holding {
         if self.round.is_none() && self.is_first(node, now) {
             self.become_whole(node, now);
         }
+        let may_have_more = |other: &Other| {
+            matches!(other.holds, Holds::Unknown | Holds::Whole) && other.joined_at.is_none()
+        };
+        self.space.is_recovering.store(self.others.values().any(may_have_more), Relaxed);
         let soon = now + if self.space.is_whole() { SWEEP_EVERY } else { ASK_EVERY };
         let round = self.round.as_ref().map_or(soon, Round::deadline);
         let copies = self.copies_due().unwrap_or(soon);
@@ -517,10 +524,13 @@ impl Holding {
     }
 
     fn ask_members(&mut self, node: &mut Node, now: Instant) {
-        let mut asked = Vec::new();
+        // The replica with the lowest ID is the first to become synchronised.
+        let (mut asked, first) = (Vec::new(), self.holders().next());
         for (&peer, other) in &mut self.others {
+            let is_urgent = other.holds == Holds::Unknown || Some(peer) == first;
+            let every = if is_urgent { ASK_EVERY } else { ASK_PARTIAL_EVERY };
             let matters = matches!(other.holds, Holds::Unknown | Holds::Partly);
-            if matters && other.asked_at.is_none_or(|at| now >= at + ASK_EVERY) {
+            if matters && other.asked_at.is_none_or(|at| now >= at + every) {
                 if other.asks >= ASKS_MAX && other.holds == Holds::Unknown {
                     other.holds = Holds::Nothing;
                     continue;
@@ -538,9 +548,11 @@ impl Holding {
         let own_whole = self.space.is_whole();
         let any_whole = self.others.values().any(|other| other.holds == Holds::Whole);
         let is_time = own_whole && now >= self.compare_at;
+        // Only the replica that will be the first collects values from unsynchronised ones.
+        let is_lowest = self.holders().next().is_none_or(|peer| node.origin().peer < peer);
         let counts = |other: &Other| {
             let holds = other.holds == Holds::Whole
-                || (other.holds == Holds::Partly && !own_whole && !any_whole);
+                || (other.holds == Holds::Partly && is_lowest && !own_whole && !any_whole);
             let is_due = other.joined_at.is_none() || is_time;
             holds && is_due && now >= other.rests_until
         };

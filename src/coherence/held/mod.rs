@@ -63,7 +63,7 @@ pub use self::codec::Json;
 pub use self::codec::Postcard;
 pub use self::codec::{Codec, CodecError, Raw};
 #[cfg(feature = "regions")]
-pub(crate) use self::distant::{Comparing, answer, is_version};
+pub(crate) use self::distant::{Comparing, Failure, answer, is_replicated};
 pub use self::error::ReplicatedError;
 pub use self::handle::{Pages, Replicated};
 pub use self::history::Past;

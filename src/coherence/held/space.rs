@@ -1,8 +1,8 @@
 //! State shared between handles and the event loop, and the table of open replicated namespaces.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::{oneshot, watch};
@@ -66,6 +66,9 @@ pub(super) struct Space {
     pub(super) standing: watch::Sender<Standing>,
     /// Other live peers that hold it.
     pub(super) holders: AtomicU64,
+    /// Whether another replica may have values that this one missed, until anti-entropy has run.
+    /// Relaxed: a reader outside the event loop first exchanges a message with it.
+    pub(super) is_recovering: AtomicBool,
     pub(super) conflicts: AtomicU64,
     pub(super) ignored: AtomicU64,
     /// Whose shares this peer goes on with.
@@ -194,6 +197,12 @@ impl Spaces {
 
     pub(super) fn changes(&self) -> u64 {
         self.changes.load(Acquire)
+    }
+
+    /// Returns whether a synchronised replica of one of `names` may have missed values.
+    pub(crate) fn any_recovering(&self, names: &BTreeSet<&str>) -> bool {
+        let is_recovering = |space: &Space| space.is_whole() && space.is_recovering.load(Relaxed);
+        self.all().iter().any(|space| names.contains(space.name.as_str()) && is_recovering(space))
     }
 
     /// How each of them stands.

@@ -66,8 +66,8 @@ pub(super) struct Options {
     pub(super) cascade: bool,
     /// Whether records may use the queue's reserve for dropped invalidations.
     pub(super) uses_reserve: bool,
-    /// A named peer, zone or region that is not known.
-    pub(super) unknown: Option<Box<str>>,
+    /// The error for an unknown peer or zone, or for an invalid region name.
+    pub(super) bad_target: Option<Box<PublishError>>,
 }
 
 impl<'a> Request<'a> {
@@ -85,8 +85,8 @@ impl<'a> Request<'a> {
 
     pub(super) fn check(&self) -> Result<(), PublishError> {
         check_reason(self.options.note.as_deref())?;
-        if let Some(name) = &self.options.unknown {
-            return Err(PublishError::UnknownTarget { name: name.to_string() });
+        if let Some(error) = &self.options.bad_target {
+            return Err(PublishError::clone(error));
         }
         let targets = self.options.note.as_ref().and_then(|note| note.targets.as_ref());
         let regions = self.options.note.as_ref().and_then(|note| note.regions.as_ref());
@@ -183,6 +183,10 @@ impl<'a> Request<'a> {
 }
 
 impl Options {
+    pub(super) fn reject(&mut self, error: PublishError) {
+        self.bad_target = Some(Box::new(error));
+    }
+
     pub(super) fn note(&mut self) -> &mut Note {
         Arc::make_mut(self.note.get_or_insert_default())
     }

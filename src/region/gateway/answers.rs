@@ -44,6 +44,12 @@ impl Inner {
         if !connection.is_exporting.load(Relaxed) {
             return Ok(());
         }
+        // A first start does not delay the lag, except under the strict policy.
+        let is_restart = self.resumed.lock().is_ok_and(|all| all.values().any(|&resumed| resumed));
+        let is_strict = self.importer.registry.discovered.load().is_strict;
+        if (is_restart || is_strict) && self.waits_to_be_found() {
+            return Ok(());
+        }
         // While too much waits here, nothing is known: the next time is told soon.
         let Ok(Some(age)) = age_here(&self.importer.registry).await else { return Ok(()) };
         let carries = self.carried.print();
@@ -108,6 +114,7 @@ impl Inner {
                     let freshness = self.importer.freshness(region);
                     answer(question, freshness);
                 }
+                Ok(Asks::Names) => answer(question, Some(self.regions().names())),
                 Ok(Asks::Arrival { token, patience }) if waiting.len() < WAITING_MAX => {
                     let Ok(token) = token.parse() else { continue };
                     let inner = Arc::clone(&self);
@@ -166,8 +173,8 @@ impl Inner {
             from.is_some_and(|from| from.region == *region || from.others.contains(region))
         };
         let connection = Arc::clone(&self.sessions().values().find(brings)?.connection);
-        connection.lacks(self.carried.names.iter().cloned());
         let all = Frame::Clear(self.carried.all());
+        self.importer.note_gaps(&connection.gaps, &all);
         self.importer.take_again(connection.from.get()?, &all).await.ok().map(|_| true)
     }
 }

@@ -22,8 +22,10 @@ use crate::region::frame::{Frame, Frames};
 /// How often values are compared though nothing is known to be missing.
 const COMPARE_EVERY: Duration = Duration::from_secs(300);
 const COMPARE_FIRST: Duration = Duration::from_secs(10);
-/// How long to wait where one of both sides does not hold them yet.
+/// The delay before a failed round is retried.
 const REST: Duration = Duration::from_secs(5);
+/// The same delay while a gap is open, because writers may be waiting for it to close.
+const REST_WITH_GAP: Duration = Duration::from_millis(500);
 /// After so long without an answer it is tried again.
 const SILENCE: Duration = Duration::from_secs(30);
 /// Messages of one answer that wait here. Beyond it the link waits.
@@ -92,19 +94,20 @@ impl Inner {
         let mut plan = Plan::new(Instant::now());
         loop {
             // Woken or not, there may be something to do.
-            let _ = timeout_at(plan.next(), connection.lacking.notified()).await;
+            let _ = timeout_at(plan.next(), connection.gaps.due()).await;
+            let mut names = connection.gaps.take_due();
             let from = connection.from.get().filter(|_| !connection.is_spent.load(Relaxed));
             let Some(from) = from else {
                 plan.put_off(Instant::now());
                 continue;
             };
-            let mut names = connection.take_lacking();
             names.append(&mut plan.take(Instant::now(), self.carried.all()));
             for name in names {
                 let (sender, answers) = mpsc::channel(MESSAGES_MAX);
                 *connection.answers.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
                 let mut other = Linked { connection: &connection, answers };
-                let compared = self.importer.compare(from, &name, &mut other).await;
+                let compared =
+                    self.importer.compare(from, &connection.gaps, &name, &mut other).await;
                 match compared.map_err(io::Error::other)? {
                     Compared::Same(count @ 1..) => {
                         let (region, namespace) = (from.region.clone(), name);
@@ -115,11 +118,12 @@ impl Inner {
                             "anti-entropy with the remote region recovered missing records"
                         );
                     }
-                    Compared::InPart | Compared::NotHeld => drop(plan.left.insert(name)),
-                    Compared::Same(0) | Compared::Disagree => {}
+                    Compared::Same(0) => {}
+                    _ => drop(plan.left.insert(name)),
                 }
             }
-            plan.left_at = Instant::now() + REST;
+            let has_gap = !connection.gaps.is_closed(None, connection.gaps.mark());
+            plan.left_at = Instant::now() + if has_gap { REST_WITH_GAP } else { REST };
         }
     }
 

@@ -3,7 +3,7 @@
 //! Frames are sent either immediately or as *promises*: barriers that are sent only after every
 //! record published before them. The connection also matches responses to pending requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +14,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, oneshot};
 use crate::region::asking::RegionHorizon;
 use crate::region::channel::Sender;
 use crate::region::frame::{Frame, Frames};
+use crate::region::gaps::Gaps;
 use crate::region::import::Neighbour;
 use crate::region::progress::Progress;
 
@@ -38,9 +39,8 @@ pub(super) struct Connection {
     pub(super) is_new: AtomicBool,
     /// The other gateway carries other namespaces than this one.
     pub(super) carries_others: AtomicBool,
-    /// Namespaces whose values are to be compared.
-    lacks: Mutex<BTreeSet<String>>,
-    pub(super) lacking: Notify,
+    /// The replicated namespaces in which this import may have missed values.
+    pub(super) gaps: Gaps,
     /// The other side compares, and is being answered.
     pub(super) is_answering: AtomicBool,
     /// Who takes what the other side answers to that.
@@ -62,8 +62,7 @@ impl Connection {
             from: OnceLock::new(),
             is_spent: AtomicBool::new(false),
             carries_others: AtomicBool::new(false),
-            lacks: Mutex::default(),
-            lacking: Notify::new(),
+            gaps: Gaps::default(),
             is_answering: AtomicBool::new(false),
             answers: Mutex::default(),
             promises: Mutex::default(),
@@ -82,16 +81,6 @@ impl Connection {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_exporting.load(Relaxed)
             && of.is_none_or(|of| others.iter().any(|(other, _)| other == of))
-    }
-
-    /// Some values in these namespaces may be missing here.
-    pub(super) fn lacks(&self, names: impl IntoIterator<Item = String>) {
-        self.lacks.lock().unwrap_or_else(PoisonError::into_inner).extend(names);
-        self.lacking.notify_one();
-    }
-
-    pub(super) fn take_lacking(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.lacks.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The other side has compared: who asked for that goes on when there is room.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tokio::time::timeout;
 use weft_proto::id::PeerName;
 use weft_proto::limits::TARGETS_MAX;
 
@@ -17,13 +18,17 @@ use super::connection::Connection;
 use super::{Inner, Session};
 use crate::coherence::ConsistencyToken;
 use crate::region::frame::{Frame, Frames};
+use crate::region::freshness::covers_region;
 use crate::region::progress::{Inquiry, NAMED_MAX, Progress, Stage, first};
 use crate::view::{Member, MemberState};
 
 /// Members that come and go show at once anyway.
 const MEMBERS_AGE: Duration = Duration::from_millis(100);
-/// A gateway without seeds is found by its peers. Until so long after its start it does not take itself for alone.
-const FOUND_WITHIN: Duration = Duration::from_secs(5);
+/// How long a gateway without seeds waits for its peers to find it. Peers retry a seed every 15 s,
+/// plus up to 25% jitter.
+const FOUND_WITHIN: Duration = Duration::from_secs(20);
+/// Seed names are truncated to the length of a peer name, so that a response stays within its limit.
+const SEED_CHARS_MAX: usize = 64;
 
 impl Inner {
     /// Sends an inquiry after all that a token of this region is about, and returns its answer.
@@ -77,42 +82,69 @@ impl Inner {
         inquiry: Option<Inquiry>,
     ) -> io::Result<()> {
         let progress = match inquiry {
-            Some(inquiry) => self.progress(inquiry).await,
+            Some(inquiry) => self.progress(&connection, inquiry).await,
             None => None,
         };
         connection.send(&Frames::one(&Frame::Told { number, progress })?).await
     }
 
-    async fn progress(&self, mut inquiry: Inquiry) -> Option<Progress> {
+    /// Returns whether this gateway is alone, and too young to conclude that it is the whole region.
+    pub(super) fn may_be_undiscovered(&self) -> bool {
+        self.began.elapsed() < FOUND_WITHIN
+            && self.importer.registry.discovered.load().last_met_at.is_none()
+    }
+
+    /// Like [`may_be_undiscovered`](Self::may_be_undiscovered), and warns if that is the case.
+    pub(super) fn waits_to_be_found(&self) -> bool {
+        let waits = self.may_be_undiscovered();
+        self.withheld_while_alone.fetch_or(waits, Relaxed);
+        waits
+    }
+
+    async fn progress(&self, connection: &Connection, mut inquiry: Inquiry) -> Option<Progress> {
+        inquiry.patience = inquiry.patience.min(PATIENCE_MAX);
+        // The rest of the time is for the link and for the peers' confirmations.
+        let (gaps, patience) = (&connection.gaps, inquiry.patience / 3);
+        if timeout(patience, gaps.closed(inquiry.namespace.as_deref(), gaps.mark())).await.is_err()
+        {
+            return Some(Progress::at(Stage::Exported));
+        }
         // While it waits in the queue, it could be lost with this gateway.
         let token = self.importer.number_all().await.ok()?;
         if inquiry.region != self.region.as_str() {
             (1..=TARGETS_MAX).contains(&inquiry.passed.len()).then_some(())?;
-            inquiry.patience = inquiry.patience.min(PATIENCE_MAX);
             return self.regions().pass_on(&token, inquiry).await;
         }
         if inquiry.stage < Stage::Applied {
             return Some(Progress::at(Stage::Imported));
         }
-        self.mesh.refresh_older(MEMBERS_AGE).await;
-        // One that is yet to meet its region knows nobody to ask.
-        let members = self.mesh.members();
-        let may_be_sought = members.len() <= 1 && self.began.elapsed() < FOUND_WITHIN;
-        if may_be_sought || self.mesh.horizon().age.is_none() {
-            return Some(Progress::at(Stage::Imported));
+        self.confirm(inquiry.namespace.as_deref()).await
+    }
+
+    /// Asks the peers of this region whether they have applied everything imported so far.
+    async fn confirm(&self, namespace: Option<&str>) -> Option<Progress> {
+        let registry = &self.importer.registry;
+        let discovered = registry.discovered.load_full();
+        let silent = discovered.silent_seeds.iter();
+        let silent = silent.map(|seed| seed.chars().take(SEED_CHARS_MAX).collect::<String>());
+        if !covers_region(registry) || self.waits_to_be_found() {
+            let laggards = silent.take(NAMED_MAX).collect();
+            return Some(Progress { laggards, ..Progress::at(Stage::Imported) });
         }
+        self.mesh.refresh_older(MEMBERS_AGE).await;
+        let members = self.mesh.members();
         let id = |member: &Member| PeerName::new(&member.name).ok().map(|name| name.id());
         let is_live =
             |one: &&Member| matches!(one.state, MemberState::Alive | MemberState::Suspect);
         let live = members.iter().filter(is_live).filter_map(id).collect();
-        let late = self.importer.laggards(live).await.ok()?;
-        let names = |is_so: &dyn Fn(&&Member) -> bool| {
-            members.iter().filter(is_so).take(NAMED_MAX).map(|one| one.name.clone()).collect()
-        };
+        let late = self.importer.laggards(live, namespace).await.ok()?;
+        let laggards = members.iter().filter(|one| id(one).is_some_and(|id| late.contains(&id)));
+        let down = members.iter().filter(|one| one.state == MemberState::Down);
+        let name = |member: &Member| member.name.clone();
         Some(Progress {
             stage: if late.is_empty() { Stage::Applied } else { Stage::Imported },
-            laggards: names(&|one| id(one).is_some_and(|id| late.contains(&id))),
-            down: names(&|one| one.state == MemberState::Down),
+            laggards: laggards.map(name).take(NAMED_MAX).collect(),
+            down: down.map(name).chain(silent).take(NAMED_MAX).collect(),
         })
     }
 }

@@ -20,7 +20,6 @@ use super::turns::Ways;
 use super::{Inner, Session};
 use crate::log;
 use crate::region::channel::{Receiver, Sender, accept, dial};
-use crate::region::comparing::lacking;
 use crate::region::export::{Exporter, PORTION_EVERY};
 use crate::region::frame::{Frame, Frames};
 use crate::region::later::{Due, Later, later};
@@ -46,6 +45,9 @@ const DIAL_PAUSES: [Duration; 4] = [
     Duration::from_secs(1),
     Duration::from_secs(3),
 ];
+/// A link must be down for this long before the log warns. Gateways start in any order, restart,
+/// and reconnect when routes change.
+const DOWN_WARNED: Duration = Duration::from_secs(10);
 
 impl Inner {
     pub(super) async fn listen(self: Arc<Self>, listener: TcpListener) {
@@ -96,14 +98,14 @@ impl Inner {
     }
 
     pub(super) async fn keep_dialling(self: Arc<Self>, region: String, addr: String) {
-        let (mut tries, mut said) = (0, String::new());
+        let (mut tries, mut said, mut warn_at) = (0, String::new(), Instant::now() + DOWN_WARNED);
         while self.mesh.is_running() {
             let why = match self.dial(&region, &addr).await {
                 Ok((sender, receiver)) => {
                     let began = Instant::now();
                     let ended = Arc::clone(&self).serve(&region, sender, receiver).await;
                     if began.elapsed() >= LASTS {
-                        (tries, said) = (0, String::new());
+                        (tries, said, warn_at) = (0, String::new(), Instant::now() + DOWN_WARNED);
                     }
                     ended
                         .map_or_else(|error| error.to_string(), |()| "connection closed".to_owned())
@@ -116,7 +118,7 @@ impl Inner {
                 Err(error) => error.to_string(),
             };
             self.troubles().insert(region.clone(), why.clone());
-            if said != why {
+            if said != why && Instant::now() >= warn_at && self.mesh.is_running() {
                 said.clone_from(&why);
                 let (region, addr) = (region.clone(), addr.clone());
                 log::warn!(region, addr, why, "no link to remote gateway; retrying");
@@ -206,6 +208,8 @@ impl Inner {
                     }
                     // What can't be read is as good as none, and so is what a gateway noted that carried less.
                     let after = after.and_then(|text| self.carried.read_mark(text));
+                    let mut resumed = self.resumed.lock().unwrap_or_else(PoisonError::into_inner);
+                    resumed.entry(region.clone()).or_insert(after.is_some());
                     let others = others.into_iter().take(PATHS_MAX).map(ToOwned::to_owned);
                     tasks.spawn(inner.export(region.clone(), others.collect(), after, own));
                 }
@@ -271,10 +275,6 @@ impl Inner {
         frame: &Frame<'_>,
     ) -> io::Result<()> {
         let Some(from) = connection.from.get() else { return Ok(()) };
-        let lacking = lacking(&self.carried, frame);
-        if !lacking.is_empty() {
-            connection.lacks(lacking);
-        }
         if let Frame::Position(text) = frame
             && !self.carried.is_own(text)
             && !connection.carries_others.swap(true, Relaxed)
@@ -290,10 +290,12 @@ impl Inner {
             later.add(bytes).await;
             // What is said of everything is true once the sources have caught up.
             if !matches!(frame, Frame::Records(_) | Frame::Clear(_)) {
+                self.importer.note_gaps(&connection.gaps, frame);
                 return Ok(());
             }
         }
-        let count = self.importer.take(from, frame).await.map_err(io::Error::other)?;
+        let count =
+            self.importer.take(from, &connection.gaps, frame).await.map_err(io::Error::other)?;
         self.hear(&from.region, frame);
         if let Frame::Clear(names) = frame {
             self.figures.cleared.fetch_add(1, Relaxed);
@@ -351,6 +353,11 @@ impl Inner {
         let (began, mut exporter) = (Instant::now(), Exporter::new(to, others, after.is_none()));
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
+        // Values may predate the cursor, and an importer without a replica cannot know of them.
+        let replicated = self.carried.replicated(&self.importer.registry);
+        if !replicated.is_empty() {
+            exporter.promise(&mut watch, Frames::one(&Frame::Lacks(replicated))?);
+        }
         let mut newest = self.mesh.watch_batches();
         let mut portions = interval(PORTION_EVERY);
         portions.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -149,6 +149,9 @@ impl Inner {
             }
             let (region, is_new) = (from.region.clone(), position.is_none());
             connection.is_new.store(is_new, Relaxed);
+            if !is_new {
+                self.importer.resume(&connection.gaps);
+            }
             let through = from.others.clone();
             log::info!(%region, ?through, is_new, "started importing");
             let others = from.others.iter().map(Label::as_str).collect();

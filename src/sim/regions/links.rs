@@ -65,6 +65,7 @@ pub(super) struct Link {
     /// The importer has said how late it is: when that arrives, and then what comes of it.
     pub(super) said: Option<(Duration, u64)>,
     pub(super) vouches: Option<(u64, Vouch)>,
+    pub(super) gaps: Arc<Gaps>,
     pub(super) compares: Compares,
     pub(super) inquired: Option<Inquired>,
 }
@@ -100,6 +101,7 @@ impl World {
             stalls_until: Duration::ZERO,
             said,
             vouches,
+            gaps: Arc::default(),
             compares: Compares::default(),
             inquired: None,
         });
@@ -149,6 +151,9 @@ impl World {
                 if link.exports.is_none() {
                     let carried = &self.regions[from].importers[exporter.0].carried;
                     let cursor = done.and_then(|text| carried.read_mark(&text));
+                    if cursor.is_some() {
+                        self.regions[to].importers[importer.0].resume(&link.gaps);
+                    }
                     let hasher =
                         self.regions[from].importers[exporter.0].publisher.hasher().clone();
                     let others = self.neighbour(from, &link.others).others;
@@ -166,12 +171,11 @@ impl World {
                 break;
             }
             let Some((_, frame)) = link.pipe.pop_front() else { break };
-            self.hear_of_values(link, &frame);
-            self.hear_of_inquiry(link, &frame);
+            Self::hear_of_inquiry(link, &frame);
             let into = self.regions[to].importers[importer.0].clone();
-            let neighbour = self.neighbour(from, &link.others);
+            let (neighbour, gaps) = (self.neighbour(from, &link.others), Arc::clone(&link.gaps));
             link.task = Some(Box::pin(async move {
-                let taken = into.take_bytes(&neighbour, &frame).await;
+                let taken = into.take_bytes(&neighbour, &gaps, &frame).await;
                 taken.map(|_| None).map_err(|error| error.to_string())
             }));
         }

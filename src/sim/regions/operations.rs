@@ -1,20 +1,26 @@
-//! Writers that ask who has applied their write in another region, and what is true of the answer.
+//! Waits for `applied`, and the checker for their results.
 //!
-//! In: the last write of a region. Out: a finding for each peer that is said to have applied it, and has an older value.
+//! A result is false if a peer that it covers caches an invalidated version or lacks a written
+//! value. Under the strict policy it also covers peers that the gateway has not discovered.
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
+use weft_proto::member::MemberState;
 
 use super::*;
-use crate::region::{inquiry, is_inquiry};
+use crate::region::{covers_region, inquiry, is_inquiry};
 
 /// In each tick, for each link: the chance that a writer asks.
 const ASKS: f64 = 0.01;
+/// The share of inquiries that concern replicated values.
+const ABOUT_VALUES: f64 = 0.3;
 
 /// An inquiry on a link.
 pub(super) struct Inquired {
     /// The place of the write. It is about all earlier ones of that writer too.
     write: usize,
+    /// The replicated writes that the inquiry covers, if it concerns their namespace.
+    sets: Option<Vec<usize>>,
     step: Step,
 }
 
@@ -23,8 +29,17 @@ enum Step {
     Exporting(LocalBoxFuture<'static, Option<()>>),
     Exported,
     Crossing,
-    /// Until it is known which peers have it.
-    Asking(LocalBoxFuture<'static, Option<Vec<PeerAt>>>),
+    /// Waiting for anti-entropy to recover lost values.
+    Recovering(LocalBoxFuture<'static, ()>),
+    /// Waiting for the peers' confirmations.
+    Asking(LocalBoxFuture<'static, Option<Confirmed>>),
+}
+
+/// The peers that a response covers, and whether the stage is `applied`.
+type Confirmed = (Vec<PeerAt>, bool);
+
+const fn namespace(is_about_values: bool) -> &'static str {
+    if is_about_values { values::NAMESPACE } else { NAMESPACE }
 }
 
 impl Inquired {
@@ -39,7 +54,7 @@ impl Inquired {
 
 impl World {
     pub(super) fn inquire(&mut self, link: &mut Link) {
-        let Some(Inquired { write, step }) = &mut link.inquired else {
+        let Some(Inquired { write, sets, step }) = &mut link.inquired else {
             link.inquired = self.draw.chance(ASKS).then(|| self.begin_inquiry(link.from)).flatten();
             return;
         };
@@ -50,9 +65,22 @@ impl World {
                 None => {}
             },
             Step::Exported | Step::Crossing => {}
+            Step::Recovering(closed) => {
+                if self.planted.lacks_ignored || closed.now_or_never().is_some() {
+                    *step = Step::Asking(self.ask_peers(link.to, namespace(sets.is_some())));
+                }
+            }
             Step::Asking(asked) => {
-                if let Some(peers) = asked.now_or_never() {
-                    self.check_applied(*write, link.to.0, &peers.unwrap_or_default());
+                if let Some(confirmed) = asked.now_or_never() {
+                    let (peers, is_applied) = confirmed.unwrap_or_default();
+                    self.applied += usize::from(is_applied);
+                    self.check_applied(*write, link.to.0, &peers);
+                    // A restarted gateway's replica may not be synchronised yet.
+                    let region = &self.regions[link.to.0];
+                    let applications = region.names[region.gateways..].to_vec();
+                    for at in peers.into_iter().filter(|at| applications.contains(at)) {
+                        self.check_sets_applied(sets.as_deref().unwrap_or_default(), link.to.0, at);
+                    }
                     link.inquired = None;
                 }
                 self.regions[link.to.0].sim.wake(link.to.1);
@@ -60,7 +88,7 @@ impl World {
         }
     }
 
-    fn begin_inquiry(&self, (from, exporter): (usize, PeerAt)) -> Option<Inquired> {
+    pub(super) fn begin_inquiry(&mut self, (from, exporter): (usize, PeerAt)) -> Option<Inquired> {
         let write = self.writes.iter().rposition(|write| write.region == from)?;
         let [writer, gateway] = [self.writes[write].by, exporter]
             .map(|at| Arc::clone(&self.regions[from].importers[at.0].registry));
@@ -70,20 +98,46 @@ impl World {
                 gateway.time().now().as_nanos() + u64::try_from(SPELLS.end.as_nanos()).ok()?;
             gateway.token_requests().reach(&token, BootTime::from_nanos(until)).await.ok()
         }));
-        Some(Inquired { write, step })
+        let is_about_values =
+            self.inquires_about_values.unwrap_or_else(|| self.draw.chance(ABOUT_VALUES));
+        let sets = is_about_values.then(|| self.completed_sets((from, self.writes[write].by)));
+        Some(Inquired { write, sets, step })
     }
 
     /// A frame has arrived, and all before it are taken in.
-    pub(super) fn hear_of_inquiry(&self, link: &mut Link, frame: &[u8]) {
+    pub(super) fn hear_of_inquiry(link: &mut Link, frame: &[u8]) {
         let Some(inquired) = link.inquired.as_mut().filter(|_| is_inquiry(frame)) else { return };
-        let region = &self.regions[link.to.0];
-        let importer = region.importers[link.to.1.0].clone();
-        let peers: Vec<_> =
-            region.sim.live().map(|at| (at, region.sim.node(at).origin().peer)).collect();
-        inquired.step = Step::Asking(Box::pin(async move {
-            let late = importer.laggards(peers.iter().map(|&(_, id)| id).collect()).await.ok()?;
-            Some(peers.iter().filter(|(_, id)| !late.contains(id)).map(|&(at, _)| at).collect())
-        }));
+        let (gaps, namespace) = (Arc::clone(&link.gaps), namespace(inquired.sets.is_some()));
+        let mark = gaps.mark();
+        let closed = async move { gaps.closed(Some(namespace), mark).await };
+        inquired.step = Step::Recovering(Box::pin(closed));
+    }
+
+    /// Has a gateway ask the members that it considers live, as a real one does.
+    fn ask_peers(
+        &self,
+        (region, gateway): (usize, PeerAt),
+        namespace: &'static str,
+    ) -> LocalBoxFuture<'static, Option<Confirmed>> {
+        let Region { sim, importers, names, gateways, life, .. } = &self.regions[region];
+        let importer = importers[gateway.0].clone();
+        let state_of = |at: PeerAt| {
+            let mut members = sim.node(gateway).members();
+            members.find(|(one, _)| one.origin() == sim.node(at).origin()).map(|(_, state)| state)
+        };
+        let asked = sim.live().filter(|&at| state_of(at).is_some_and(MemberState::is_live));
+        let asked: Vec<_> = asked.map(|at| (at, sim.node(at).origin().peer)).collect();
+        let is_overlooked = |at: &PeerAt| life.is_strict && state_of(*at).is_none();
+        let overlooked: Vec<_> = names[*gateways..].iter().copied().filter(is_overlooked).collect();
+        let is_covered = covers_region(&importer.registry);
+        Box::pin(async move {
+            is_covered.then_some(())?;
+            let ids = asked.iter().map(|&(_, id)| id).collect();
+            let late = importer.laggards(ids, Some(namespace)).await.ok()?;
+            let confirmed = asked.iter().filter(|(_, id)| !late.contains(id)).map(|&(at, _)| at);
+            let overlooked = overlooked.into_iter().filter(|_| late.is_empty());
+            Some((confirmed.chain(overlooked).collect(), late.is_empty()))
+        })
     }
 
     fn check_applied(&mut self, last: usize, region: usize, peers: &[PeerAt]) {

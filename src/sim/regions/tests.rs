@@ -7,7 +7,7 @@ use crate::sim::tests::holding::finish;
 
 /// A gateway publishes a record, says that another region is fresh, and dies. Whether another peer takes its word.
 fn is_believed(is_record_lost: bool) -> bool {
-    let life = Life { log_age: None, is_strict: false, planted: Planted::NONE };
+    let life = Life::default();
     let mut region = Region::new("eu", (1, 3), life, &mut Draw::new(1));
     let (gateway, peer) = (region.names[0], region.names[1]);
     region.sim.mend();
@@ -17,7 +17,8 @@ fn is_believed(is_record_lost: bool) -> bool {
     let importer = &region.importers[gateway.0];
     let us = Neighbour { region: Label::new("us").expect("a name"), others: [].into() };
     let frame = in_frames(fresh(&importer.carried, (0, 0), None)).next().expect("one frame");
-    finish(&mut region.sim, gateway, importer.take_bytes(&us, &frame)).expect("it is taken");
+    finish(&mut region.sim, gateway, importer.take_bytes(&us, &Gaps::default(), &frame))
+        .expect("it is taken");
     let told = importer.freshness("us").expect("it knows");
     region.sim.crash(gateway);
     finish(&mut region.sim, peer, told.reach(&region.importers[peer.0].registry)).is_some()
@@ -31,7 +32,7 @@ fn no_region_counts_as_fresh_by_records_that_died_with_a_gateway() {
 
 #[test]
 fn no_region_counts_as_fresh_before_what_came_from_it_is_numbered() {
-    let life = Life { log_age: None, is_strict: false, planted: Planted::NONE };
+    let life = Life::default();
     let mut region = Region::new("eu", (1, 3), life, &mut Draw::new(1));
     let at = region.names[0];
     // It waits in the queue, as records of other regions do.
@@ -40,22 +41,23 @@ fn no_region_counts_as_fresh_before_what_came_from_it_is_numbered() {
     let frame =
         in_frames(fresh(&region.importers[at.0].carried, (0, 0), None)).next().expect("one frame");
     let importer = region.importers[at.0].clone();
-    let mut taken = Box::pin(importer.take_bytes(&us, &frame));
+    let gaps = Gaps::default();
+    let mut taken = Box::pin(importer.take_bytes(&us, &gaps, &frame));
     assert!(taken.as_mut().now_or_never().is_none(), "the record has no number yet");
     region.sim.wake(at);
     region.sim.run_for(Duration::from_millis(100));
     assert!(matches!(taken.now_or_never(), Some(Ok(0))));
 }
 
-const SECOND: Duration = Duration::from_secs(1);
-const FROM: usize = 0;
-const TO: usize = 1;
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const FROM: usize = 0;
+pub(super) const TO: usize = 1;
 
 impl World {
     /// Two regions of four in which nothing goes wrong by itself. The first peer of one imports from the first of the other, and all
     /// there have a copy of a key.
     fn scripted(planted: Planted) -> Self {
-        let (life, mut draw) = (Life { log_age: None, is_strict: false, planted }, Draw::new(1));
+        let (life, mut draw) = (Life { planted, ..Life::default() }, Draw::new(1));
         let regions = ["eu", "us"].map(|name| Region::new(name, (1, 4), life, &mut draw));
         let mut world = Self::of(regions.into(), life, draw);
         world.mend();
@@ -66,7 +68,7 @@ impl World {
         world
     }
 
-    fn run_for(&mut self, time: Duration) {
+    pub(super) fn run_for(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
             self.tick(CALM_TICK);
@@ -108,7 +110,8 @@ fn what_a_gateway_says_rests_on_the_records_of_the_one_before_it() {
         sim.crash(PeerAt(0));
         finish(sim, PeerAt(1), importers[1].position(&from)).expect("it goes on");
         let frame = in_frames(fresh(&importers[1].carried, (0, 0), None)).next().expect("one");
-        finish(sim, PeerAt(1), importers[1].take_bytes(&from, &frame)).expect("it is taken");
+        finish(sim, PeerAt(1), importers[1].take_bytes(&from, &Gaps::default(), &frame))
+            .expect("it is taken");
         let told = importers[1].freshness("eu").expect("it knows");
         finish(sim, PeerAt(3), told.reach(&importers[3].registry)).is_some()
     };

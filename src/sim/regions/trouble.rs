@@ -1,14 +1,12 @@
-//! What goes wrong between regions and in them.
+//! Fault injection between regions and within them.
 //!
-//! Gateways die, one or all of a region, most of them while something arrives, and come back; also with a calendar that is wrong. Links are
-//! cut, carry nothing for a while, or can't begin, so that logs forget what has not crossed. Where horizons are strict, regions also fall
-//! into two parts, with gateways in both, and processes are stopped.
+//! One or all gateways of a region crash, usually while importing, and restart. Links break, stall
+//! or cannot connect, so that logs evict records that were not forwarded. Wall clocks are wrong by
+//! up to years. Under the strict policy, processes are also suspended and regions are partitioned,
+//! and gateways may restart behind the partition.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
-
-use weft_proto::id::Origin;
 
 use super::{Region, World};
 use crate::sim::draw::Draw;
@@ -29,10 +27,23 @@ const CUTS: f64 = 0.001;
 const BEGINS: f64 = 0.005;
 const WITH_OTHERS: f64 = 0.6;
 const LASTS: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(8);
-/// Share of processes that start with a wrong calendar.
-pub(super) const WRONG_CALENDARS: f64 = 0.2;
-pub(super) const CALENDARS_WRONG_BY: Range<Duration> =
-    Duration::from_millis(100)..Duration::from_secs(3_600);
+/// The share of processes whose wall clock is wrong by a little, and by how much.
+const SKEWED: f64 = 0.2;
+const SKEWED_BY: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(3_600);
+/// The same for wall clocks that are wrong by two days to ten years.
+const FAR_OFF: f64 = 0.05;
+const FAR_OFF_BY: Range<Duration> = Duration::from_hours(48)..Duration::from_hours(87_600);
+
+/// Returns the error of a new process's wall clock, and whether the clock is behind.
+pub(super) fn draw_clock_skew(draw: &mut Draw) -> (Duration, bool) {
+    if draw.chance(FAR_OFF) {
+        (draw.time(FAR_OFF_BY), draw.chance(0.3))
+    } else if draw.chance(SKEWED) {
+        (draw.time(SKEWED_BY), draw.chance(0.5))
+    } else {
+        (Duration::ZERO, false)
+    }
+}
 
 /// How often something goes wrong in a world, in each tick: for each region,
 pub(super) struct Rates {
@@ -78,12 +89,6 @@ impl Region {
         now < self.trouble.alone_until
     }
 
-    /// Each process knows of all others.
-    fn have_met(&self) -> bool {
-        let live: BTreeSet<Origin> = self.sim.live().map(|at| self.sim.node(at).origin()).collect();
-        self.sim.live().all(|at| self.sim.live_at(at).is_superset(&live))
-    }
-
     fn split_or_stop(&mut self, rates: &Rates, now: Duration, draw: &mut Draw) {
         if let Some((one, other, _)) = self.trouble.split.take_if(|(.., until)| *until <= now) {
             self.sim.split(&one, &other, false);
@@ -91,8 +96,7 @@ impl Region {
         let (over, paused) = self.trouble.paused.iter().partition(|(_, until)| *until <= now);
         self.trouble.paused = paused;
         over.into_iter().for_each(|(at, _): (PeerAt, Duration)| self.sim.pause(at, false));
-        // No horizon waits for somebody whom nobody has met.
-        if self.trouble.split.is_none() && draw.chance(rates.splits) && self.have_met() {
+        if self.trouble.split.is_none() && draw.chance(rates.splits) {
             let mut one: Vec<usize> = (0..self.names.len()).collect();
             draw.shuffle(&mut one);
             let other = one.split_off(1 + draw.below(one.len() - 1));
@@ -117,7 +121,7 @@ impl World {
             let at = region.names[place];
             let is_busy = self.links.iter().any(|link| link.is_taking_in((number, at)));
             if !region.sim.is_alive(at) {
-                if draw.chance(RETURNS) && region.trouble.split.is_none() {
+                if draw.chance(RETURNS) {
                     region.start(place, draw);
                 }
             } else if draw.chance(rates.deaths * if is_busy { BUSY } else { 1.0 }) {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::{DELAYS, Link, Size, World};
 use crate::coherence::{Publisher, Registry, ReplicatedError, answer};
-use crate::region::{Compared, OtherSide, lacks_values};
+use crate::region::{Compared, OtherSide};
 use crate::sim::draw::Draw;
 use crate::sim::options::PeerAt;
 
@@ -113,25 +113,61 @@ impl World {
                 continue;
             }
             let number = self.draw.below(KEYS);
-            let saw = self.value(region, at, number);
-            let deletes = is_deletable(number) && saw.is_some() && self.draw.chance(DELETIONS);
-            let now = (!deletes).then_some(self.changes.len() as u64);
-            let mut bytes = now.unwrap_or_default().to_le_bytes().to_vec();
-            if self.size == Size::Whole && self.draw.chance(LONG) {
-                bytes.resize(LONG_BYTES, 0);
-            }
-            let held = self.regions[region].carts[at.0].clone();
-            let writing = async move {
-                if deletes {
-                    held.delete(key(number)).await
-                } else {
-                    held.set(key(number), &bytes).await
-                }
-            };
-            let writing: Option<Writing> = Some(Box::pin(writing));
-            self.changes.push(Change { region, at, key: number, saw, now, writing });
+            let may_delete = is_deletable(number) && self.draw.chance(DELETIONS);
+            self.change_value((region, at), number, may_delete);
         }
         self.end_writes();
+    }
+
+    /// Starts a write that sets a key, or deletes it if `may_delete` and it has a value.
+    pub(super) fn change_value(
+        &mut self,
+        (region, at): (usize, PeerAt),
+        number: usize,
+        may_delete: bool,
+    ) {
+        let saw = self.value(region, at, number);
+        let deletes = may_delete && saw.is_some();
+        let now = (!deletes).then_some(self.changes.len() as u64);
+        let mut bytes = now.unwrap_or_default().to_le_bytes().to_vec();
+        if self.size == Size::Whole && self.draw.chance(LONG) {
+            bytes.resize(LONG_BYTES, 0);
+        }
+        let held = self.regions[region].carts[at.0].clone();
+        let writing = async move {
+            if deletes {
+                held.delete(key(number)).await
+            } else {
+                held.set(key(number), &bytes).await
+            }
+        };
+        let writing: Option<Writing> = Some(Box::pin(writing));
+        self.changes.push(Change { region, at, key: number, saw, now, writing });
+        self.end_writes();
+    }
+
+    /// Returns the indices of a writer's completed changes to keys that are never deleted.
+    pub(super) fn completed_sets(&self, writer: (usize, PeerAt)) -> Vec<usize> {
+        let is_one = |change: &Change| {
+            (change.region, change.at) == writer
+                && change.writing.is_none()
+                && !is_deletable(change.key)
+        };
+        (0..self.changes.len()).filter(|&at| is_one(&self.changes[at])).collect()
+    }
+
+    /// Checks that a replica has neither nothing nor the overwritten value for any of `sets`.
+    pub(super) fn check_sets_applied(&mut self, sets: &[usize], region: usize, at: PeerAt) {
+        for &set in sets {
+            let Change { key: number, saw, .. } = self.changes[set];
+            let value = self.value(region, at, number);
+            if value.is_none() || value == saw {
+                let (name, key) = (&self.regions[region].name, key(number));
+                self.findings.push(format!(
+                    "{name} {at:?} reported write {set} of {key} as applied but has {value:?}"
+                ));
+            }
+        }
     }
 
     pub(super) fn end_writes(&mut self) {
@@ -150,15 +186,10 @@ impl World {
         }
     }
 
-    /// A link has brought a frame that may say that values are missing.
-    pub(super) fn hear_of_values(&self, link: &mut Link, frame: &[u8]) {
-        let carried = &self.regions[link.to.0].importers[link.to.1.0].carried;
-        link.compares.is_due |= lacks_values(carried, frame) && !self.planted.lacks_ignored;
-    }
-
     /// Goes on comparing the values of both ends of a link.
     pub(super) fn compare_values(&mut self, link: &mut Link) {
         let ((from, exporter), (to, importer)) = (link.from, link.to);
+        link.compares.is_due |= !link.gaps.take_due().is_empty() && !self.planted.lacks_ignored;
         let is_time = self.now >= link.compares.at + COMPARE_EVERY && !self.planted.lacks_ignored;
         if link.compares.under_way.is_none() && (link.compares.is_due || is_time) {
             (link.compares.is_due, link.compares.at) = (false, self.now);
@@ -172,9 +203,9 @@ impl World {
                 question: None,
                 answers: VecDeque::new(),
             };
-            let neighbour = self.neighbour(from, &link.others);
+            let (neighbour, gaps) = (self.neighbour(from, &link.others), Arc::clone(&link.gaps));
             link.compares.under_way = Some(Box::pin(async move {
-                let compared = into.compare(&neighbour, NAMESPACE, &mut other).await;
+                let compared = into.compare(&neighbour, &gaps, NAMESPACE, &mut other).await;
                 matches!(compared, Ok(Compared::Same(_)))
             }));
         }

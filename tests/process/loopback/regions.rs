@@ -19,6 +19,7 @@ use crate::support::{WEFT, loopback_agent};
 mod operations;
 mod values;
 mod ways;
+mod withheld;
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
@@ -206,7 +207,12 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
     wait_until("they have met", SOON, || us.alive() == 2);
     says("invalidate -n users ann --regions us --wait applied", "0 1 published", "us applied -");
     far.pause();
-    says("op", "0", "us imported us-2");
+    // Whether the stopped peer has been declared down yet depends on the machine's speed.
+    wait_until("the stopped peer is named", SOON, || {
+        let said = say(&other, "op");
+        assert!(said.starts_with('0') && !said.contains("us applied -"), "{said}");
+        said.contains("us imported us-2") || said.contains("us applied us-2 (down)")
+    });
     says("op --wait applied", "0", "us applied us-2 (down)");
     far.resume();
 

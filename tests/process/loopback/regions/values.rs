@@ -75,7 +75,7 @@ async fn values_that_the_mesh_holds_are_the_same_in_all_regions_also_after_a_lon
 }
 
 /// Bytes that nothing makes shorter.
-fn noise(seed: usize, len: usize) -> Vec<u8> {
+pub(super) fn noise(seed: usize, len: usize) -> Vec<u8> {
     let mut word = seed as u64 + 1;
     let next = || {
         word = word.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -1,0 +1,98 @@
+//! Gateway warnings: why freshness or `applied` is being withheld.
+//!
+//! Most causes also occur briefly in normal operation, so a warning appears in the mesh status and
+//! the log only once its cause has lasted for a while.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Inner;
+use crate::coherence::Registry;
+use crate::log;
+use crate::region::freshness::covers_region;
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Longer than a failover or an ordinary anti-entropy round takes.
+const WARN_AFTER: Duration = Duration::from_secs(2);
+/// A connected link reports its freshness twice a second, so this much lag means that it is stuck.
+const LAG_WARNED: Duration = Duration::from_secs(10);
+
+/// Withdraws the warnings when the gateway stops.
+struct Published<'a>(&'a Registry);
+
+impl Drop for Published<'_> {
+    fn drop(&mut self) {
+        self.0.gateway_warnings.store(Arc::default());
+    }
+}
+
+impl Inner {
+    /// Keeps the warnings in the mesh status current, and logs each one when it appears.
+    pub(super) async fn publish_warnings(self: Arc<Self>) {
+        let published = Published(&self.importer.registry);
+        let mut since = BTreeMap::<String, Instant>::new();
+        while self.mesh.is_running() {
+            let now = Instant::now();
+            let with_start = |warning: String| {
+                let start = since.get(&warning).copied().unwrap_or(now);
+                (warning, start)
+            };
+            since = self.problems().into_iter().map(with_start).collect();
+            let lasting = since.iter().filter(|(_, start)| now >= **start + WARN_AFTER);
+            let lasting: Arc<Vec<_>> = Arc::new(lasting.map(|(text, _)| text.clone()).collect());
+            let before = published.0.gateway_warnings.swap(Arc::clone(&lasting));
+            for warning in lasting.iter().filter(|warning| !before.contains(warning)).cloned() {
+                log::warn!("{warning}");
+            }
+            sleep(CHECK_EVERY).await;
+        }
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::from_iter(self.discovery_problem());
+        for session in self.sessions().values().filter(|session| session.imports) {
+            let region = session.region.as_str();
+            problems.extend(session.connection.gaps.warnings(region));
+            let limit = LAG_WARNED.saturating_add(self.source_lag);
+            if self.importer.freshness(region).is_some_and(|known| known.age() > limit) {
+                problems.push(format!(
+                    "region {region} is connected, but its lag exceeds {limit:?}; see the status \
+                     of its gateways"
+                ));
+            }
+        }
+        problems
+    }
+
+    fn discovery_problem(&self) -> Option<String> {
+        const WITHHELD: &str = "other regions get no lag and no `applied` from this gateway";
+        let registry = &self.importer.registry;
+        let (discovered, is_covered) = (registry.discovered.load(), covers_region(registry));
+        if !discovered.silent_seeds.is_empty() {
+            let seeds = discovered.silent_seeds.join(", ");
+            let effect = if is_covered {
+                "the lag and `applied` that this gateway reports leave those peers out"
+            } else {
+                WITHHELD
+            };
+            return Some(format!(
+                "seeds have never answered ({seeds}), so {effect}; restore the connection, or \
+                 remove peers that no longer exist from the seeds"
+            ));
+        }
+        if !is_covered {
+            return Some(format!(
+                "the horizon does not cover all peers of this region yet, so {WITHHELD}"
+            ));
+        }
+        (self.may_be_undiscovered() && self.withheld_while_alone.load(Relaxed)).then(|| {
+            "this gateway has no seeds and has just started, so it is waiting for its peers to find \
+             it before it vouches for this region; give it seeds to avoid the delay"
+                .to_owned()
+        })
+    }
+}
