@@ -114,7 +114,6 @@ struct Region {
     life: Life,
     /// Of its names, the first so many are gateways'.
     gateways: usize,
-    peers: usize,
     trouble: Trouble,
     /// By process.
     caches: Vec<Cache<u32>>,
@@ -201,7 +200,6 @@ impl Region {
             name: Label::new(name).expect("invariant: a name"),
             life,
             gateways,
-            peers,
             trouble: Trouble::default(),
             caches: Vec::new(),
             carts: Vec::new(),
@@ -229,7 +227,9 @@ impl Region {
         let mut options = StartOptions::new(format!("{}-{place}", self.name));
         (options.host, options.log_age, options.strict) = (Some(place), log_age, is_strict);
         options.queue_records = QUEUE_AMPLE;
-        options.seeds = Some((0..if few_seeds { self.gateways } else { self.peers }).collect());
+        // Only hosts that exist have an address.
+        let hosts = self.names.len().max(place + 1);
+        options.seeds = Some((0..hosts).filter(|&at| !few_seeds || at < self.gateways).collect());
         options.calendar_wrong = draw_clock_skew(draw);
         let at = self.sim.start_with(options);
         let process = &self.sim.processes[at.0];
