@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
-use weft::Stage;
+use weft::{Stage, Wait};
 
 use super::client::{Client, ClientArgs, list};
 use super::exit::{self, EXIT_CODES_HELP, Failure, NO, USAGE};
@@ -194,7 +194,7 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         total: InvalidateAnswer::new(0),
         wildcard: None,
         id: None,
-        awaited: BTreeSet::new(),
+        destinations: BTreeSet::new(),
     };
     sender.publish(args).map_err(|failure| after(sender.total.published, failure))?;
     if let Some(wait) = wait {
@@ -267,8 +267,8 @@ struct Sender {
     wildcard: Option<String>,
     /// The ID of the last operation, which covers the earlier ones.
     id: Option<String>,
-    /// The regions to wait for.
-    awaited: BTreeSet<String>,
+    /// The distinct sets of regions that the requests went to.
+    destinations: BTreeSet<BTreeSet<String>>,
 }
 
 impl Sender {
@@ -297,11 +297,12 @@ impl Sender {
         if self.id.is_none() {
             return Ok(None);
         }
-        if self.awaited.is_empty() {
+        let awaited = Wait::combine(self.destinations.iter().cloned(), wait.quorum.is_some());
+        if awaited.is_empty() {
             let problem = "cannot reach a quorum: no region receives all of the keys";
             return Err(Failure::new(NO, problem));
         }
-        let regions = self.awaited.iter().cloned().collect();
+        let regions = awaited.into_iter().collect();
         let wait = WaitRequest { regions, namespace: Some(self.request.namespace.clone()), ..wait };
         let request = OperationRequest { id: self.id.clone(), wait: Some(wait) };
         args.wait.client(&args.client)?.post("/v1/operations", &request)?.read().map(Some)
@@ -345,12 +346,8 @@ impl Sender {
 
     fn record(&mut self, answer: InvalidateAnswer) {
         if let Some(OperationAnswer { id, regions, .. }) = answer.operation {
-            let is_quorum = self.request.wait.as_ref().is_some_and(|wait| wait.quorum.is_some());
-            if self.id.replace(id).is_some() && is_quorum {
-                self.awaited.retain(|region| regions.contains_key(region));
-            } else {
-                self.awaited.extend(regions.into_keys());
-            }
+            self.id = Some(id);
+            self.destinations.insert(regions.into_keys().collect());
         }
         self.total.published += answer.published;
         if self.total.acks.as_ref().is_none_or(|acks| acks.enough) {
