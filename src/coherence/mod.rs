@@ -24,7 +24,8 @@
 //! | `loading` | Caches with a built-in loader |
 //! | `entry_options` | Per-entry time to live, tags, dependencies and leases |
 //! | `reservation` | Manual loads behind the invalidation fence |
-//! | `blocks` | Checksummed snapshot files, replaced atomically |
+//! | `blocks` | The checksummed format of snapshot files |
+//! | `atomic_file` | Atomic file replacement |
 //! | `resume` | Warm restart |
 //! | `scan` | Iteration over entries |
 //! | `state` | The coherence state of a key |
@@ -42,6 +43,7 @@
 mod ack_log;
 mod ack_service;
 mod acks;
+mod atomic_file;
 mod blocks;
 mod builder;
 mod config;
@@ -124,7 +126,6 @@ pub(crate) use queue::Outgoing;
 pub(crate) use queue::{PublishQueue, WRITES_PATIENCE};
 pub(crate) use registry::{AnyCache, Invalidation, Registry};
 pub use reservation::{Reservation, Reservations};
-pub(crate) use resume::marks_of;
 pub use resume::{RestoreError, Restored};
 pub use scan::Scan;
 pub(crate) use scope::Scopes;

@@ -20,13 +20,22 @@ use weft_proto::id::{Boot, KeyHasher, Origin, PeerId, Seq};
 use weft_proto::limits::AWAY_MAX;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
-use super::blocks::{self, BLOCK_BYTES, Blocks, calendar, odd, put_block};
+use super::atomic_file;
+use super::blocks::{
+    self, BLOCK_BYTES, Blocks, Format, Owner, Trailer, calendar, corrupt, invalid, put_block,
+};
 use super::handle::{Cache, Shared};
 use super::held::Codec;
 use super::token::Request;
+use crate::log;
 use weft_cache::EntryMeta;
 
-const MAGIC: &[u8; 13] = b"weft cache 1\n";
+const HEADER: u8 = 0;
+const ENTRIES: u8 = 1;
+const TRAILER: u8 = 2;
+
+const FORMAT: Format =
+    Format { name: "cache snapshot", magic: b"weft cache 1\n", trailer: TRAILER, version: 2 };
 
 /// How long a process may take to hear of what happened before it began.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -59,6 +68,8 @@ enum State {
 pub(crate) struct Resumption {
     /// From where this process goes on.
     from: OnceLock<Marks>,
+    /// The save times of the files that were too old to resume from.
+    too_old: OnceLock<Vec<Duration>>,
     state: Mutex<State>,
     changed: Condvar,
     /// Namespaces of which something was said before they had a cache; `None` when it may be all.
@@ -68,6 +79,34 @@ pub(crate) struct Resumption {
 }
 
 impl Resumption {
+    /// Resumes from the positions that all usable `files` have reached, and returns them.
+    pub(crate) fn resume_from(&self, files: &[PathBuf], hasher: &KeyHasher) -> Option<Marks> {
+        let (mut least, mut too_old) = (None::<Marks>, Vec::new());
+        for file in files {
+            atomic_file::remove_abandoned(file, FORMAT.magic);
+            let blocks = Blocks::open(file, &FORMAT, hasher);
+            let problem = match blocks.and_then(|mut blocks| Head::read(&mut blocks)) {
+                Ok(Head { marks, at, .. }) if age(at) < AWAY_MAX => {
+                    least = Some(least.map(|least| least.least(&marks)).unwrap_or(marks));
+                    continue;
+                }
+                Ok(head) => {
+                    too_old.push(head.at);
+                    "it is more than 12 hours old, or dated in the future".to_owned()
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => error.to_string(),
+            };
+            let file = file.display().to_string();
+            log::warn!(
+                "cannot resume from a cache snapshot, starting without it: {file}: {problem}"
+            );
+        }
+        // This runs once, before the mesh starts.
+        let _ = self.too_old.set(too_old);
+        least.inspect(|marks| self.resume(marks.clone()))
+    }
+
     /// This process goes on from here. To be called before it begins.
     pub(crate) fn resume(&self, from: Marks) {
         *self.unheard() = Some(BTreeSet::new());
@@ -169,21 +208,18 @@ impl Resumption {
 
 /// An error returned by [`Cache::restore_from`].
 ///
-/// The cache remains usable. Nothing was restored, unless the file turned out to be unreadable
-/// partway through, in which case the valid entries before that point stay cached.
+/// The cache remains usable, and nothing was restored: the whole file is verified first.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RestoreError {
     /// The file is unreadable, corrupt, or was not written by [`save_to`](Cache::save_to) with the
-    /// same codec.
+    /// same cluster, region, namespace and codec.
     #[error(transparent)]
     File(#[from] io::Error),
     /// The mesh was not started with [`resume`](crate::MeshBuilder::resume) for this file.
-    ///
-    /// This also happens if the file was already more than twelve hours old at startup.
     #[error(
         "cannot restore the snapshot: the mesh did not resume from it; pass the file to \
-         `MeshBuilder::resume`, and check that it is less than 12 hours old"
+         `MeshBuilder::resume`"
     )]
     NotResumed,
     /// Invalidations for the namespace arrived before its cache was created.
@@ -201,6 +237,10 @@ pub enum RestoreError {
          saved"
     )]
     Unproven,
+    /// The file is more than twelve hours old, so peers no longer know what has been invalidated
+    /// since. A file that is dated in the future, because the clock was set back, counts as too old.
+    #[error("cannot restore the snapshot: it is more than 12 hours old, or dated in the future")]
+    TooOld,
 }
 
 /// Entry counts from a successful [`Cache::restore_from`].
@@ -218,8 +258,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Saves the cache to a snapshot file, and returns the number of entries saved.
     ///
     /// The next process can load the file with [`restore_from`](Self::restore_from). The file is
-    /// replaced atomically, so an existing snapshot survives a failure. This method blocks the
-    /// thread on disk I/O.
+    /// replaced atomically, so an existing snapshot survives a failure. Temporary files that killed
+    /// processes left beside it are removed. This method blocks the thread on disk I/O.
     ///
     /// It skips entries that are attached to a lease, have a [local](crate::Policy::local) policy,
     /// are larger than 8 MiB, or cannot be encoded by `codec`.
@@ -229,6 +269,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// - [`NotConnected`](io::ErrorKind::NotConnected) if this peer has not joined the mesh yet.
     /// - [`Unsupported`](io::ErrorKind::Unsupported) in a standalone mesh, for a local cache, and
     ///   after [`leave`](crate::Mesh::leave).
+    /// - [`AlreadyExists`](io::ErrorKind::AlreadyExists) if `path` holds another kind of file, or a
+    ///   snapshot of another cluster, region or namespace. It is left as is.
     /// - Any error from the file system.
     #[doc(alias("snapshot", "persist"))]
     pub fn save_to(&self, path: impl AsRef<Path>, codec: &impl Codec<V>) -> io::Result<u64> {
@@ -237,7 +279,11 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             && self.registry().token_requests().ask(Request::Marks(answer));
         let marks = asked.then(|| pollster::block_on(marks).ok()).flatten();
         let marks = marks.ok_or(io::ErrorKind::Unsupported)?.ok_or(io::ErrorKind::NotConnected)?;
-        blocks::replace(path.as_ref(), |file| {
+        let (path, hasher) = (path.as_ref(), self.shared.publisher.hasher());
+        // The codec may differ: after a change of codec, the cache's previous file is useless.
+        blocks::check_replaceable(path, &FORMAT, hasher, &self.shared.owner(), |_, _| Ok(()))?;
+        atomic_file::remove_abandoned(path, FORMAT.magic);
+        atomic_file::replace(path, |file| {
             let saved = self.shared.save(file, codec, &marks)?;
             // Leaving empties the cache, so keep the previous snapshot if the two overlapped.
             if self.shared.is_stopped() {
@@ -319,9 +365,9 @@ impl<V: Clone + Send + Sync + 'static> Drop for EndRestoring<'_, V> {
     }
 }
 
-/// What stands at the beginning of a file.
+/// The first block of a file.
 struct Head {
-    /// When it was written, by the calendar.
+    /// The wall-clock time of the save.
     at: Duration,
     codec: Vec<u8>,
     marks: Marks,
@@ -338,7 +384,7 @@ fn put_marks(block: &mut Vec<u8>, marks: &BTreeMap<Origin, Seq>) {
 
 impl Head {
     fn write(&self) -> Vec<u8> {
-        let mut block = vec![0];
+        let mut block = vec![HEADER];
         block.put_u64(u64::try_from(self.at.as_millis()).unwrap_or(u64::MAX));
         // At most 32 bytes.
         block.put_u8(u8::try_from(self.codec.len()).unwrap_or(u8::MAX));
@@ -348,30 +394,29 @@ impl Head {
         block
     }
 
-    fn read(blocks: &mut Blocks<'_, impl io::Read>) -> io::Result<Self> {
-        let cut = |_| odd("snapshot is corrupt");
+    fn read(blocks: &mut Blocks<'_, impl io::Read + io::Seek>) -> io::Result<Self> {
         let block = blocks.next()?;
         let mut reader = Reader::new(&block[1..]);
-        let at = Duration::from_millis(reader.u64().map_err(cut)?);
-        let len = reader.u8().map_err(cut)?;
-        let codec = reader.take(len.into()).map_err(cut)?.to_vec();
+        let at = Duration::from_millis(reader.u64().map_err(corrupt)?);
+        let len = reader.u8().map_err(corrupt)?;
+        let codec = reader.take(len.into()).map_err(corrupt)?.to_vec();
         let mut marks = || {
-            let count = reader.u32().map_err(cut)?;
+            let count = reader.u32().map_err(corrupt)?;
             let mark = |_| {
-                let peer = PeerId(reader.u64().map_err(cut)?);
-                let boot = Boot(reader.u64().map_err(cut)?);
-                Ok((Origin { peer, boot }, Seq(reader.u64().map_err(cut)?)))
+                let peer = PeerId(reader.u64().map_err(corrupt)?);
+                let boot = Boot(reader.u64().map_err(corrupt)?);
+                Ok((Origin { peer, boot }, Seq(reader.u64().map_err(corrupt)?)))
             };
             (0..count).map(mark).collect::<io::Result<_>>()
         };
         let marks = Marks { applied: marks()?, forgotten: marks()? };
         Ok(Self { at, codec, marks })
     }
+}
 
-    /// How long ago it was written. The calendar may have been put back.
-    fn age(&self) -> Duration {
-        calendar().checked_sub(self.at).unwrap_or(Duration::MAX)
-    }
+/// Returns the time since `saved_at`. If the wall clock was set back, any time may have passed.
+fn age(saved_at: Duration) -> Duration {
+    calendar().checked_sub(saved_at).unwrap_or(Duration::MAX)
 }
 
 /// As [`Cache::save_to`] and [`Cache::restore_from`], for who has neither files nor a calendar.
@@ -387,36 +432,19 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         codec: &impl Codec<V>,
         age: Duration,
     ) -> Result<Restored, RestoreError> {
-        let mut blocks = Blocks::read(file, MAGIC, self.shared.publisher.hasher())?;
+        let mut blocks =
+            Blocks::read(io::Cursor::new(file), &FORMAT, self.shared.publisher.hasher())?;
         Head::read(&mut blocks)?;
         self.shared.take(&mut blocks, codec, age)
     }
 }
 
-/// Up to where all of these files reflect what was issued. Those that are not there, or too old, are left out.
-pub(crate) fn marks_of(files: &[PathBuf], hasher: &KeyHasher) -> (Option<Marks>, Vec<io::Error>) {
-    let (mut least, mut errors) = (None::<Marks>, Vec::new());
-    for file in files {
-        let head = Blocks::open(file, MAGIC, hasher).and_then(|mut blocks| Head::read(&mut blocks));
-        let marks = match head {
-            Ok(head) if head.age() < AWAY_MAX => head.marks,
-            Ok(_) => continue,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => {
-                errors.push(io::Error::new(error.kind(), format!("{}: {error}", file.display())));
-                continue;
-            }
-        };
-        least = Some(match least {
-            None => marks,
-            Some(before) => before.least(&marks),
-        });
-    }
-    (least, errors)
-}
-
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    /// Writes all entries, which reflect what is up to `marks` at least.
+    fn owner(&self) -> Owner {
+        Owner::new(self.space.name.as_str(), self.registry())
+    }
+
+    /// Writes all entries, which reflect at least the records up to `marks`.
     pub(super) fn save(
         &self,
         file: &mut impl io::Write,
@@ -424,10 +452,10 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         marks: &Marks,
     ) -> io::Result<u64> {
         let hasher = self.publisher.hasher();
-        file.write_all(MAGIC)?;
+        file.write_all(FORMAT.magic)?;
         let head = Head { at: calendar(), codec: codec.name().into(), marks: marks.clone() };
         put_block(file, hasher, &head.write())?;
-        let (mut block, mut count, mut next) = (vec![1], 0, Some(0));
+        let (mut block, mut count, mut next) = (vec![ENTRIES], 0, Some(0));
         while let Some(from) = next {
             let mut found = Vec::new();
             next = self.store.scan(from, |entry| {
@@ -464,24 +492,25 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             }
         }
         put_block(file, hasher, &block)?;
-        let mut end = vec![2];
-        end.put_u64(count);
-        put_block(file, hasher, &end)?;
+        put_block(file, hasher, &Trailer::encode(&FORMAT, count, &self.owner()))?;
         Ok(count)
     }
 
-    /// Waits until this process knows what has changed, and stores the rest.
+    /// Verifies the file, waits until this process has caught up, and restores the valid entries.
     fn restore(&self, path: &Path, codec: &impl Codec<V>) -> Result<Restored, RestoreError> {
-        let mut blocks = Blocks::open(path, MAGIC, self.publisher.hasher())?;
+        let mut blocks = Blocks::open(path, &FORMAT, self.publisher.hasher())?;
         let head = Head::read(&mut blocks)?;
+        self.owner().check(&blocks.trailer()?)?;
         if head.codec != codec.name().as_bytes() {
-            let theirs = String::from_utf8_lossy(&head.codec).into_owned();
-            let ours = codec.name();
-            return Err(
-                odd(&format!("snapshot was saved with codec {theirs:?}, not {ours:?}")).into()
-            );
+            let (theirs, ours) = (String::from_utf8_lossy(&head.codec), codec.name());
+            let problem = format!("snapshot was saved with codec {theirs:?}, not {ours:?}");
+            return Err(invalid(&problem).into());
         }
+        blocks.peek(|blocks| read_entries(blocks, |_| {}))?;
         let resumption = self.registry().resumption();
+        if resumption.too_old.get().is_some_and(|saved| saved.contains(&head.at)) {
+            return Err(RestoreError::TooOld);
+        }
         if !resumption.covers(&head.marks) {
             return Err(RestoreError::NotResumed);
         }
@@ -491,16 +520,19 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
                 return Err(RestoreError::Unproven);
             }
         }
-        if head.age() >= AWAY_MAX {
-            return Err(RestoreError::Unproven);
+        let age = age(head.at);
+        if age >= AWAY_MAX {
+            return Err(RestoreError::TooOld);
         }
-        self.take(&mut blocks, codec, head.age())
+        self.take(&mut blocks, codec, age)
     }
 
-    /// Stores what a file has. Everything was applied by now that was issued since it was written, and before this process began.
-    pub(super) fn take(
+    /// Stores the entries of a file that was saved `age` ago.
+    ///
+    /// Every record published between the save and this process's start must have been applied.
+    fn take(
         &self,
-        blocks: &mut Blocks<'_, impl io::Read>,
+        blocks: &mut Blocks<'_, impl io::Read + io::Seek>,
         codec: &impl Codec<V>,
         age: Duration,
     ) -> Result<Restored, RestoreError> {
@@ -508,42 +540,59 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         if !self.registry().resumption().has_heard_all(self.space.name.as_str(), registered) {
             return Err(RestoreError::TooLate);
         }
-        let cut = |_| odd("snapshot is corrupt");
-        let (mut restored, passed) = (Restored::default(), u64::try_from(age.as_millis()));
-        let passed = passed.unwrap_or(NEVER);
-        loop {
-            let block = blocks.next()?;
-            let mut reader = Reader::new(&block[1..]);
-            match block[0] {
-                1 => {}
-                2 if reader.u64().map_err(cut)? == restored.read => return Ok(restored),
-                _ => return Err(odd("snapshot is corrupt").into()),
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(NEVER);
+        let mut restored = 0;
+        let read = read_entries(blocks, |SavedEntry { ttl_ms, tags, key, value }| {
+            let ttl = match ttl_ms {
+                NEVER => None,
+                ttl_ms if ttl_ms <= age_ms => return,
+                ttl_ms => Some(Duration::from_millis(ttl_ms - age_ms)),
+            };
+            let has_lease = tags.iter().any(|&tag| weft_cache::is_lease(tag));
+            if has_lease || self.keeps_to_itself(key) || self.store.is_clogged() {
+                return;
             }
-            while !reader.rest().is_empty() {
-                let left = reader.u64().map_err(cut)?;
-                let tags: Result<Vec<u32>, _> =
-                    (0..reader.u8().map_err(cut)?).map(|_| reader.u32()).collect();
-                let tags = tags.map_err(cut)?;
-                let mut bytes = || {
-                    let len = reader.u32().map_err(cut)? as usize;
-                    reader.take(len).map_err(cut)
-                };
-                let (key, value) = (bytes()?, bytes()?);
-                restored.read += 1;
-                let ttl = match left {
-                    NEVER => None,
-                    left if left <= passed => continue,
-                    left => Some(Duration::from_millis(left - passed)),
-                };
-                let hangs = tags.iter().any(|&tag| weft_cache::is_lease(tag));
-                if hangs || self.keeps_to_itself(key) || self.store.is_clogged() {
-                    continue;
-                }
-                let Ok(value) = codec.decode(value) else { continue };
-                let meta = EntryMeta { ttl, tags: &tags, refused: None };
-                let stored = self.store.restore(self.hash(key), key, value, meta);
-                restored.restored += u64::from(stored.is_ok());
-            }
+            let Ok(value) = codec.decode(value) else { return };
+            let meta = EntryMeta { ttl, tags: &tags, refused: None };
+            restored += u64::from(self.store.restore(self.hash(key), key, value, meta).is_ok());
+        })?;
+        Ok(Restored { read, restored })
+    }
+}
+
+/// A cache entry as it is stored in a file.
+struct SavedEntry<'a> {
+    /// The time to live that remained at the save, or [`NEVER`].
+    ttl_ms: u64,
+    tags: Vec<u32>,
+    key: &'a [u8],
+    value: &'a [u8],
+}
+
+/// Reads the blocks after the header, passes each entry to `visit`, and returns their number.
+fn read_entries(
+    blocks: &mut Blocks<'_, impl io::Read + io::Seek>,
+    mut visit: impl FnMut(SavedEntry<'_>),
+) -> io::Result<u64> {
+    let mut count = 0;
+    loop {
+        let block = blocks.next()?;
+        let mut reader = Reader::new(&block[1..]);
+        match block[0] {
+            ENTRIES => {}
+            TRAILER if reader.u64().map_err(corrupt)? == count => return Ok(count),
+            other => return Err(corrupt(other)),
+        }
+        while !reader.is_empty() {
+            let ttl_ms = reader.u64().map_err(corrupt)?;
+            let tags = (0..reader.u8().map_err(corrupt)?).map(|_| reader.u32());
+            let tags = tags.collect::<Result<_, _>>().map_err(corrupt)?;
+            let mut bytes = || {
+                let len = reader.u32().map_err(corrupt)? as usize;
+                reader.take(len).map_err(corrupt)
+            };
+            visit(SavedEntry { ttl_ms, tags, key: bytes()?, value: bytes()? });
+            count += 1;
         }
     }
 }

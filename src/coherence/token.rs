@@ -261,7 +261,6 @@ impl TokenRequests {
     }
 
     /// The region whose tokens these are, where regions are separate.
-    #[cfg(feature = "regions")]
     pub(crate) fn region(&self) -> Option<&str> {
         self.region.get().map(Label::as_str)
     }

@@ -15,7 +15,6 @@ use super::Mesh;
 use super::profile::Profile;
 use super::readiness::Readiness;
 use crate::coherence::{self, Registry, Scope, Scopes};
-use crate::log;
 use crate::net::{self, AdvertiseError};
 use crate::run::seeds::InvalidSeed;
 use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
@@ -387,7 +386,7 @@ impl MeshBuilder {
     /// invalidated. It waits up to five seconds for the restore before it joins the mesh.
     ///
     /// Call this once per snapshot file. A missing file is ignored, as on a first start. An
-    /// unreadable file is ignored with a logged warning.
+    /// unreadable file, or one older than twelve hours, is ignored with a logged warning.
     #[must_use]
     pub fn resume(mut self, file: impl Into<PathBuf>) -> Self {
         self.resume.push(file.into());
@@ -448,13 +447,7 @@ impl MeshBuilder {
             let readiness = Readiness::default();
             return Ok(Mesh::assemble(None, registry, hasher, cluster, profile, readiness));
         }
-        let (resume, errors) = coherence::marks_of(&self.resume, &hasher);
-        for error in errors {
-            log::warn!("cannot resume from a cache snapshot, starting without it: {error}");
-        }
-        if let Some(marks) = &resume {
-            registry.resumption().resume(marks.clone());
-        }
+        let resume = registry.resumption().resume_from(&self.resume, &hasher);
         let min_members = self.min_members;
         let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;

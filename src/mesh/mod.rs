@@ -317,6 +317,7 @@ impl Mesh {
         let status =
             self.view().map_or_else(|| self.standalone_status(), |view| view.status.clone());
         let running = self.is_running();
+        let isolated = self.inner.readiness.isolation(&status);
         let mut warnings = status.warnings;
         warnings.extend(self.inner.registry.warnings());
         warnings.extend(log::warning());
@@ -325,7 +326,7 @@ impl Mesh {
             warnings.insert(0, LOOP_FAILED.to_owned());
         }
         let joined = status.joined && running;
-        Status { running, joined, horizon: self.horizon(), warnings, ..status }
+        Status { running, joined, isolated, horizon: self.horizon(), warnings, ..status }
     }
 
     /// Returns `false` once the peer has left the mesh or its event loop has failed.

@@ -110,6 +110,14 @@ impl Readiness {
         self.leaving.store(true, Ordering::Relaxed);
     }
 
+    /// Returns the value of [`Status::isolated`].
+    pub(super) fn isolation(&self, status: &Status) -> Option<String> {
+        let no_answer = "no seed answers and no peer was discovered; unless this is the first \
+                         peer, check the seeds, key and cluster name";
+        let reason = status.shut_out.as_deref().or_else(|| status.is_first.then_some(no_answer))?;
+        self.expects_peers.then(|| format!("this peer is isolated: {reason}"))
+    }
+
     /// Which gates are open, and why the others aren't.
     // The latches are independent flags and publish nothing else: relaxed suffices.
     fn gates(&self, status: &Status) -> Vec<Gate> {
@@ -228,6 +236,14 @@ mod tests {
             status.members_alive = alive;
             assert_eq!(readiness.gates(&status)[4].open, is_open, "{alive} members");
         }
+    }
+
+    #[test]
+    fn isolation_is_reported_only_if_peers_are_expected() {
+        let alone = status(|status| status.is_first = true);
+        assert!(Readiness::new(true, 1).isolation(&alone).is_some());
+        assert_eq!(Readiness::new(false, 1).isolation(&alone), None);
+        assert_eq!(Readiness::new(true, 1).isolation(&Status::default()), None);
     }
 
     #[test]

@@ -101,6 +101,7 @@ impl EventLoop {
             joined: self.peer.node.joined(),
             shut_out: self.diagnostics.shut_out(),
             is_first: self.diagnostics.is_first(),
+            isolated: None, // Set by `Mesh::status`.
             uptime_ms: u64::try_from(now.at.saturating_since(self.started_at).as_millis())
                 .unwrap_or(u64::MAX),
             head: streams

@@ -4,6 +4,7 @@ mod backpressure;
 pub(super) mod holding;
 mod planted;
 mod scenarios;
+mod snapshots;
 mod watching;
 
 use std::time::Duration;

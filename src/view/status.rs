@@ -218,6 +218,9 @@ pub struct Status {
     /// Whether this peer assumes that it is the first member of its mesh: it is alone, has run for
     /// at least ten seconds and has seen no evidence of other peers.
     pub is_first: bool,
+    /// A warning if this peer has seeds or a multicast group, but has given up waiting for other
+    /// peers and is alone. It may be [ready](crate::Mesh::ready) nevertheless.
+    pub isolated: Option<String>,
     /// The time since this peer started, in milliseconds.
     pub uptime_ms: u64,
     /// The sequence number of the latest record that this peer published.
@@ -261,6 +264,7 @@ impl Default for Status {
             joined: false,
             shut_out: None,
             is_first: false,
+            isolated: None,
             uptime_ms: 0,
             head: 0,
             members_alive: 1,

@@ -1,15 +1,14 @@
 //! `weft agent`: runs one peer and its admin API.
 //!
 //! Startup loads the configuration, starts logging, binds the admin port and starts the mesh. Any
-//! failure prints one line and sets the exit code. The first signal starts a graceful leave with a
-//! deadline; a second one exits immediately.
+//! failure prints one line and sets the exit code. A signal or a fatal error starts the
+//! [shutdown](super::shutdown).
 
 use std::convert::Infallible;
 use std::error::Error as _;
-use std::path::Path;
+use std::fs;
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{fs, io};
 
 use tracing::{info, warn};
 use weft::{DEFAULT_PORT, Gateway, GatewayError, Key, Mesh, MeshBuilder, Multicast, StartError};
@@ -17,7 +16,9 @@ use weft::{DEFAULT_PORT, Gateway, GatewayError, Key, Mesh, MeshBuilder, Multicas
 use super::agent_args::AgentArgs;
 use super::exit::{AGENT, CONFIG, Failure};
 use super::notify::notify;
+use super::shutdown::{Stop, shut_down};
 use super::signals::Signals;
+use super::snapshot_dir;
 use crate::config::{
     AgentConfig, ConfigError, HttpListen, LinkKeys, MulticastConfig, NameConfig, read_keys,
     read_link_keys,
@@ -25,10 +26,6 @@ use crate::config::{
 use crate::http::types::{encryption_word, multicast_words};
 use crate::http::{Admin, BearerToken, Listeners, Namespaces, router, serve};
 use crate::telemetry::logs;
-
-/// A graceful leave takes no longer: the mesh waits two seconds for a confirmation, and then says
-/// goodbye. What wasn't confirmed by then is repaired from the others.
-const LEAVE_TIMEOUT: Duration = Duration::from_millis(2_250);
 
 /// A watcher that reads takes far less to hear that the agent leaves.
 const LAST_WORDS: Duration = Duration::from_millis(100);
@@ -40,13 +37,7 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     // All files are read here, where a signal still ends the process at once: who knows how long a
     // file system takes.
     let (keys, link_keys, token) = read_secrets(&config)?;
-    if let Some(dir) = &config.replicated_dir.value {
-        prepare(dir).map_err(|error| {
-            let place = &config.replicated_dir.origin;
-            let dir = dir.display();
-            Failure::new(CONFIG, format!("{place}: cannot write snapshots to {dir}: {error}"))
-        })?;
-    }
+    let _snapshot_dir_lock = snapshot_dir::claim(&config)?;
     let _log = logs::start(&config.log.value, config.log_format.value)
         .map_err(|problem| Failure::new(CONFIG, problem))?;
     for warning in &config.warnings {
@@ -60,14 +51,6 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     // A blocked name lookup must not hold up the end.
     runtime.shutdown_background();
     ended
-}
-
-/// Makes the directory for what is held, and sees that files can be made there.
-fn prepare(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    let probe = dir.join(format!(".{}.probe", std::process::id()));
-    fs::write(&probe, [])?;
-    fs::remove_file(probe)
 }
 
 /// What the configuration's secrets are, from wherever they come.
@@ -112,17 +95,22 @@ async fn live(
         }
     };
     let life = async {
-        let ended = until_left(&mesh, &held, signals).await;
-        // A watcher that has not read it by then is told by the end of the connection.
+        let stop = tokio::select! {
+            signal = signals.wait_for_end() => Stop::Signal(signal),
+            () = mesh.closed() => Stop::Failed("the mesh event loop stopped unexpectedly".into()),
+            error = connect(&config, &admin, &link_keys) => {
+                let why = error.source().map_or_else(String::new, |why| format!(": {why}"));
+                Stop::Failed(format!("cannot start the gateway: {error}{why}; see --gateway"))
+            }
+            never = tell_when_ready(&mesh, &held) => match never {},
+        };
+        let ended = shut_down(stop, &mesh, &held, &mut signals).await;
+        // A watcher that has not read the last event by then sees the connection close.
         let _ = tokio::time::timeout(LAST_WORDS, admin.watchers_told()).await;
         ended
     };
     tokio::select! {
         () = server => unreachable!("the server runs until it is dropped"),
-        error = connect(&config, &admin, &link_keys) => {
-            let why = error.source().map_or_else(String::new, |why| format!(": {why}"));
-            Err(failed(format!("cannot start the gateway: {error}{why}; see --gateway")))
-        }
         never = check_scopes(&config, &mesh) => match never {},
         ended = life => ended,
     }
@@ -185,34 +173,6 @@ async fn open(config: &AgentConfig, keys: Vec<Key>) -> Result<(Option<Listeners>
     };
     let mesh = builder(config, keys).start().await.map_err(|error| start_failure(&error))?;
     Ok((listeners, mesh))
-}
-
-/// Waits for a signal, then leaves.
-async fn until_left(
-    mesh: &Mesh,
-    held: &Namespaces,
-    mut signals: Signals,
-) -> Result<ExitCode, Failure> {
-    tokio::select! {
-        signal = signals.wait_for_end() => info!(signal, "leaving"),
-        () = mesh.closed() => {
-            return Err(failed("the mesh event loop stopped unexpectedly".to_owned()));
-        }
-        never = tell_when_ready(mesh, held) => match never {},
-    }
-    notify("STOPPING=1");
-    held.save_at_end().await;
-    tokio::select! {
-        left = tokio::time::timeout(LEAVE_TIMEOUT, mesh.leave()) => match left {
-            Ok(report) if report.confirmed || mesh.metrics().records_issued == 0 => {
-                info!(confirmed = report.confirmed, waited = ?report.waited, "left");
-            }
-            // It took too long, or was in vain.
-            _ => warn!("left, but no peer confirmed the last records; undelivered ones are lost"),
-        },
-        never = signals.end_at_once() => match never {},
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// What the mesh refuses because of a setting is a matter of configuration; the rest is the

@@ -14,7 +14,8 @@ const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
 ///
 /// The peer joins the mesh through its seeds or by multicast, and retries the seeds indefinitely.
 /// On SIGTERM or SIGINT it leaves gracefully, waiting up to two seconds for another peer to confirm
-/// its last records. A second signal exits immediately.
+/// its last records. A second signal skips that wait. The exit code is not 0 if replicated values
+/// could not be saved to --replicated-dir.
 ///
 /// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT) and a key in the
 /// configuration file. Flags override the environment, which overrides the file. Repeatable options

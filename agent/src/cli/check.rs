@@ -7,12 +7,14 @@ use clap::Args;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{self, EXIT_CODES_HELP, Failure, NO};
+use super::output::printable;
 use crate::http::types::HealthDocument;
 
 /// Check whether an agent is ready.
 ///
 /// Lists each readiness condition, with the reason if it is not met. Exits 1 if the agent is not
-/// ready.
+/// ready. Also warns if the agent is isolated or cannot save snapshots, which does not affect the
+/// exit code. To keep an isolated agent from becoming ready, start it with --min-members.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -37,9 +39,11 @@ pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
 
 fn list(health: &HealthDocument) -> String {
     let mut out = String::from(if health.ok { "ready\n" } else { "not ready\n" });
-    for gate in &health.gates {
-        let state = gate.reason.as_deref().unwrap_or("ok");
-        writeln!(out, "  {:<10} {state}", gate.name)
+    let gates =
+        health.gates.iter().map(|gate| (&*gate.name, gate.reason.as_deref().unwrap_or("ok")));
+    let warnings = health.warnings.iter().map(|warning| ("warning", warning.as_str()));
+    for (name, text) in gates.chain(warnings) {
+        writeln!(out, "  {name:<10} {}", printable(text))
             .expect("invariant: writing to a String cannot fail");
     }
     out

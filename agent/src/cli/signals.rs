@@ -1,12 +1,9 @@
 //! Unix signal handling for the agent.
 
-use std::convert::Infallible;
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing::{info, warn};
-
-use super::exit::INTERRUPTED;
+use tracing::info;
 
 /// SIGTERM and SIGINT end the peer; SIGHUP changes nothing, and doesn't end it either.
 pub(super) struct Signals {
@@ -18,6 +15,9 @@ pub(super) struct Signals {
 impl Signals {
     /// From here on these signals no longer have their default effect.
     pub(super) fn listen() -> io::Result<Self> {
+        // A write beyond the file size limit then fails, instead of killing the process along with
+        // its unsaved values. Tokio never uninstalls a handler.
+        drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -36,12 +36,5 @@ impl Signals {
                 }
             }
         }
-    }
-
-    /// Ends the process when another such signal comes; never returns.
-    pub(super) async fn end_at_once(&mut self) -> Infallible {
-        let signal = self.wait_for_end().await;
-        warn!(signal, "second signal received; exiting immediately");
-        std::process::exit(i32::from(INTERRUPTED));
     }
 }

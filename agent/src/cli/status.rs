@@ -9,7 +9,7 @@ use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output::printable;
 use super::table::{Align, Table};
-use crate::http::types::{Link, StatusDocument, Stream};
+use crate::http::types::{Link, SnapshotStatus, StatusDocument, Stream};
 
 /// A horizon older than this says whom it waits for: in a healthy mesh it is younger.
 const HORIZON_LATE_MS: u64 = 5_000;
@@ -99,6 +99,9 @@ fn write_screen(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
     );
     line("socket", buffers)?;
     line("flushes", flushes(status))?;
+    for snapshot in &status.snapshots {
+        line("snapshot", snapshot_state(snapshot))?;
+    }
     for warning in &status.warnings {
         line("warning", warning.clone())?;
     }
@@ -106,6 +109,15 @@ fn write_screen(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
         write!(out, "\n{}", streams(status).render())?;
     }
     Ok(())
+}
+
+fn snapshot_state(snapshot: &SnapshotStatus) -> String {
+    let state = match (&snapshot.error, snapshot.unsaved) {
+        (Some(_), _) => "unsaved, the last save failed",
+        (None, true) => "unsaved until the next save",
+        (None, false) => "saved",
+    };
+    format!("{}: {state}", snapshot.namespace)
 }
 
 /// How fresh, among whom, and who is waited for if that is long.
@@ -211,6 +223,8 @@ mod tests {
             "flushes":{"away":0,"gone_shards":2,"joined":1},
             "socket":{"recv_buffer_asked_bytes":8,"recv_buffer_granted_bytes":4,"send_buffer_asked_bytes":2,
                       "send_buffer_granted_bytes":2,"kernel_drops":0},
+            "snapshots":[{"namespace":"carts","unsaved":true,"age_ms":61234,"failures":1,"error":"disk full"},
+                         {"namespace":"users","unsaved":false,"age_ms":1234,"failures":0,"error":null}],
             "warnings":["small receive buffer"]}"#;
         let status: StatusDocument = serde_json::from_str(json).expect("valid");
         assert_eq!(
@@ -233,6 +247,8 @@ published     10 records
 queue         0 of 65536 records
 socket        receive 4 of 8 bytes, send 2 of 2 bytes, 0 dropped by the kernel
 flushes       2 gone_shards, 1 joined
+snapshot      carts: unsaved, the last save failed
+snapshot      users: saved
 warning       small receive buffer
 
 STREAM  BOOT  STATE        APPLIED  HEAD  MISSING  FLOOR  LOG BYTES

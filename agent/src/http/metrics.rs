@@ -6,11 +6,13 @@ use axum::response::IntoResponse;
 use weft::{Family, MetricKind};
 
 use super::router::Admin;
+use super::types::SnapshotStatus;
 use crate::telemetry::{process, prometheus};
 
 pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
     admin.refresh().await;
-    let mut families = own_families(admin.mesh.gates().iter().all(|gate| gate.open));
+    let mut families = own_families(admin.gates().iter().all(|gate| gate.open));
+    families.extend(snapshot_families(&admin.held.snapshots()));
     families.extend(admin.mesh.metrics().families());
     families.extend(process::families());
     ([(CONTENT_TYPE, prometheus::CONTENT_TYPE)], prometheus::render(&families))
@@ -34,6 +36,43 @@ fn own_families(ready: bool) -> Vec<Family> {
             "1 if every readiness check of /readyz passes, otherwise 0.",
             Vec::new(),
             f64::from(u8::from(ready)),
+        ),
+    ]
+}
+
+fn snapshot_families(snapshots: &[SnapshotStatus]) -> Vec<Family> {
+    if snapshots.is_empty() {
+        return Vec::new();
+    }
+    let family = |name, kind, help, value: fn(&SnapshotStatus) -> f64| {
+        let sample =
+            |file: &SnapshotStatus| (vec![("namespace", file.namespace.clone())], value(file));
+        Family {
+            name,
+            help,
+            kind,
+            samples: snapshots.iter().map(sample).collect(),
+            times: Vec::new(),
+        }
+    };
+    vec![
+        family(
+            "weft_snapshot_unsaved",
+            MetricKind::Gauge,
+            "1 if this process has not saved the replica's current values, otherwise 0.",
+            |file| f64::from(u8::from(file.unsaved)),
+        ),
+        family(
+            "weft_snapshot_age_seconds",
+            MetricKind::Gauge,
+            "Time since the snapshot file was last known to be up to date, or since startup.",
+            |file| file.age_ms as f64 / 1_000.0,
+        ),
+        family(
+            "weft_snapshot_failures_total",
+            MetricKind::Counter,
+            "Failed attempts to save the snapshot file.",
+            |file| file.failures as f64,
         ),
     ]
 }
@@ -72,6 +111,7 @@ mod tests {
             by_reason.push(("any", 1));
         }
         let mut families = own_families(true);
+        families.extend(snapshot_families(&[SnapshotStatus::default()]));
         families.extend(metrics.families());
         families.extend(process::families());
         families

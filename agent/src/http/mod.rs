@@ -40,6 +40,7 @@ mod regions;
 mod replicas;
 mod router;
 mod serve;
+mod snapshots;
 mod stream;
 mod timed;
 mod token;

@@ -20,7 +20,8 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
              region the same `carry` setting"
         )
     });
-    status.warnings.extend(unlike);
+    status.warnings.extend(unlike.chain(admin.held.warnings()));
+    status.snapshots = admin.held.snapshots();
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })
 }
 
@@ -38,17 +39,18 @@ pub(super) async fn livez(State(admin): State<Admin>) -> (StatusCode, Json<Healt
     } else {
         "the mesh event loop has stopped".to_owned()
     };
-    answer(vec![Gate::new("loop", turns, &late)])
+    answer(vec![Gate::new("loop", turns, &late)], Vec::new())
 }
 
 /// `GET /readyz`: 200 when every gate is open, else 503.
 pub(super) async fn readyz(State(admin): State<Admin>) -> (StatusCode, Json<HealthDocument>) {
     admin.refresh_older(HEALTH_AGE_MAX).await;
-    answer(admin.gates())
+    let warnings = admin.mesh.status().isolated.into_iter().chain(admin.held.warnings());
+    answer(admin.gates(), warnings.collect())
 }
 
-fn answer(gates: Vec<Gate>) -> (StatusCode, Json<HealthDocument>) {
+fn answer(gates: Vec<Gate>, warnings: Vec<String>) -> (StatusCode, Json<HealthDocument>) {
     let ok = gates.iter().all(|gate| gate.open);
     let code = if ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (code, Json(HealthDocument { schema: SCHEMA, ok, gates }))
+    (code, Json(HealthDocument { schema: SCHEMA, ok, gates, warnings }))
 }

@@ -18,7 +18,7 @@ pub(crate) use self::regions::{
     OperationAnswer, OperationRequest, OperationsDocument, PauseRequest, RegionRow,
     RegionsDocument, ResyncRequest, WaitRequest, WhyAnswer,
 };
-pub(crate) use self::status::{Link, StatusDocument, Stream, multicast_words};
+pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_words};
 
 /// The version of every document here.
 pub(crate) const SCHEMA: u32 = 1;
@@ -123,6 +123,9 @@ pub(crate) struct HealthDocument {
     pub(crate) schema: u32,
     pub(crate) ok: bool,
     pub(crate) gates: Vec<Gate>,
+    /// Problems that do not affect readiness: isolation and unsaved data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// One condition of readiness.

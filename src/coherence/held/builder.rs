@@ -20,6 +20,7 @@ use super::share::Own;
 use super::snapshot::{Noted, restore};
 use super::space::{Space, Standing};
 use super::write::Place;
+use crate::coherence::blocks::Owner;
 use crate::coherence::builder::CacheBuilder;
 use crate::coherence::config::{Reopened, ReplicaConfig};
 use crate::coherence::publisher::Publisher;
@@ -158,8 +159,11 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// Loads a [snapshot](Replicated::snapshot) from `path` when opening, if the file exists.
     ///
     /// Newer writes and deletions on other replicas take precedence over the snapshot, so after all
-    /// replicas have stopped, each can restore its own file. The file must be a snapshot of this
-    /// namespace.
+    /// replicas have stopped, each can restore its own file. Opening fails, and nothing changes, if
+    /// the file is corrupt or belongs to another cluster, region or namespace.
+    ///
+    /// Files of format version 2 record no namespace. Their values are restored, but they cannot
+    /// delete values on other replicas.
     pub fn restore(mut self, path: impl Into<PathBuf>) -> Self {
         self.restored = Some(path.into());
         self
@@ -253,9 +257,10 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             builder.default_capacity(READY_VALUES_DEFAULT).replica(ready_values, config).build()?;
         let (is_alone, map) = (!publisher.has_queue(), Map::new(history));
         let mut noted = Noted::default();
-        if let Some(path) = restored.filter(|path| path.exists()) {
+        if let Some(path) = restored {
             let (into, now) = ((&map, &*terms), registry.time().now().as_nanos());
-            noted = restore(&path, publisher.hasher(), into, now)
+            let owner = Owner::new(&name, &registry);
+            noted = restore(&path, (publisher.hasher(), &owner), into, now)
                 .map_err(|error| ReplicatedError::Snapshot { path, error })?;
         }
         let standing = if is_alone { Standing::Whole } else { Standing::Copying };

@@ -18,6 +18,7 @@ use super::share::Own;
 use super::snapshot::Snapshot;
 use super::space::{ReplicatedState, Space, Standing};
 use super::write::{Made, Place, ReplicatedWrite, Shares, What};
+use crate::coherence::blocks::Owner;
 use crate::coherence::entry_options::EntryOptions;
 use crate::coherence::handle::Cache;
 #[cfg(feature = "regions")]
@@ -331,7 +332,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         self.inner.check(&opened.space.standing.borrow())?;
         let noted = self.inner.place.noted().await?;
         let (opened, time) = (Arc::clone(opened), registry.time());
-        Ok(Snapshot { opened, noted, hasher: publisher.hasher().clone(), time })
+        let owner = Owner::new(opened.space.name.as_str(), registry);
+        Ok(Snapshot { opened, noted, owner, hasher: publisher.hasher().clone(), time })
     }
 
     /// Returns the number of entries in memory. Expired entries may count for a few more seconds, and

@@ -285,9 +285,10 @@ fn a_snapshot_that_was_damaged_or_cut_is_refused() {
     set(&mut sim, peers[0], &held[0], "ann", "apple");
     save(&mut sim, peers[0], &held[0], &path);
     let whole = std::fs::read(&path).unwrap();
+    let other = sim.start("b");
     let mut opens = |bytes: &[u8]| {
         std::fs::write(&path, bytes).unwrap();
-        let opened = sim.replicated_from(peers[0], "pages", LIMIT, &path);
+        let opened = sim.replicated_from(other, "carts", LIMIT, &path);
         opened.map(|held| held.len())
     };
     assert_eq!(opens(&whole).unwrap(), 1);
@@ -348,7 +349,8 @@ fn snapshots_that_are_written_at_the_same_time_leave_a_whole_one() {
                 .spawn(|| (0..10).for_each(|_| assert_eq!(snapshot.write_to(&path).unwrap(), 500)));
         }
     });
-    assert_eq!(sim.replicated_from(peers[0], "pages", LIMIT, &path).unwrap().len(), 500);
+    let other = sim.start("b");
+    assert_eq!(sim.replicated_from(other, "carts", LIMIT, &path).unwrap().len(), 500);
 }
 
 /// A process in the place of one that has ended.

@@ -25,6 +25,7 @@ mod released;
 mod restarts;
 mod settings;
 mod shipped;
+mod snapshots;
 mod stale;
 mod stopping;
 mod values;

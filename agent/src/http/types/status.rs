@@ -51,7 +51,24 @@ pub(crate) struct StatusDocument {
     #[serde(default)]
     pub(crate) flushes: BTreeMap<String, u64>,
     pub(crate) socket: Socket,
+    /// One per replicated namespace, if the agent has a snapshot directory.
+    #[serde(default)]
+    pub(crate) snapshots: Vec<SnapshotStatus>,
     pub(crate) warnings: Vec<String>,
+}
+
+/// The state of a replicated namespace's snapshot file.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SnapshotStatus {
+    pub(crate) namespace: String,
+    /// Whether the values have changed since this process saved them, or it has not saved them yet.
+    pub(crate) unsaved: bool,
+    /// The time since the file was last known to be up to date, or else since the agent started.
+    pub(crate) age_ms: u64,
+    /// The number of failed saves.
+    pub(crate) failures: u64,
+    /// Why the latest save failed, if it did.
+    pub(crate) error: Option<String>,
 }
 
 /// A multicast group, and who hears this peer there.
@@ -218,6 +235,7 @@ impl StatusDocument {
                 kernel_drops: socket.kernel_drops,
                 packet_bytes: socket.packet_bytes,
             },
+            snapshots: Vec::new(),
             warnings: status.warnings,
         }
     }

@@ -1,0 +1,103 @@
+//! The agent's shutdown: saves snapshots, leaves the mesh and reports data that was not saved.
+
+use std::pin::pin;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::{error, info, warn};
+use weft::Mesh;
+
+use super::exit::{self, AGENT, Failure, INTERRUPTED};
+use super::notify::notify;
+use super::signals::Signals;
+use crate::http::Namespaces;
+
+/// How long saving may delay the leave.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The mesh waits two seconds for another peer to confirm its last records, then announces its
+/// departure.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(2_250);
+/// The whole shutdown ends before the SIGKILL that systemd and Docker send after ten seconds.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
+
+/// Why the agent stops.
+pub(super) enum Stop {
+    /// It received the signal of this name.
+    Signal(&'static str),
+    /// It cannot continue, for this reason.
+    Failed(String),
+}
+
+/// Stops the agent. The result is a success only if every snapshot file is up to date.
+pub(super) async fn shut_down(
+    stop: Stop,
+    mesh: &Mesh,
+    namespaces: &Namespaces,
+    signals: &mut Signals,
+) -> Result<ExitCode, Failure> {
+    let mut problems = Vec::new();
+    match stop {
+        Stop::Signal(signal) => info!(signal, "leaving"),
+        Stop::Failed(problem) => problems.push(problem),
+    }
+    notify("STOPPING=1");
+    let is_interrupted = mesh.is_running() && save_and_leave(mesh, namespaces, signals).await;
+    if let Some(unsaved) = namespaces.unsaved() {
+        error!(unsaved, "exiting with unsaved replicated data");
+        problems.push(format!(
+            "exiting with unsaved data in {unsaved}; changes since the last snapshot are lost \
+             unless another replica has them"
+        ));
+    }
+    let code = if is_interrupted { INTERRUPTED } else { AGENT };
+    match (problems.is_empty(), is_interrupted) {
+        (true, false) => Ok(ExitCode::SUCCESS),
+        (true, true) => Ok(exit::code(code)),
+        (false, _) => Err(Failure::new(code, problems.join("; "))),
+    }
+}
+
+/// Returns `true` if another signal cut the shutdown short.
+async fn save_and_leave(mesh: &Mesh, namespaces: &Namespaces, signals: &mut Signals) -> bool {
+    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    let mut save = pin!(async {
+        namespaces.stop_writes().await;
+        namespaces.save().await;
+    });
+    // A signal does not interrupt this wait, so that pressing Ctrl-C twice loses no values.
+    let is_slow = timeout(SAVE_TIMEOUT, &mut save).await.is_err();
+    let finish = async {
+        // A failed event loop may have left the values inconsistent, so they are not saved.
+        if !mesh.is_running() {
+            return;
+        }
+        leave(mesh).await;
+        let save_rest = async {
+            if is_slow {
+                save.await;
+            }
+            // Other peers' writes kept arriving until the leave was complete.
+            namespaces.save().await;
+        };
+        // After a timeout, `Namespaces::unsaved` names the namespaces that remain.
+        let _ = timeout_at(deadline, save_rest).await;
+    };
+    tokio::select! {
+        biased;
+        signal = signals.wait_for_end() => {
+            warn!(signal, "second signal received; exiting immediately");
+            true
+        }
+        () = finish => false,
+    }
+}
+
+async fn leave(mesh: &Mesh) {
+    match timeout(LEAVE_TIMEOUT, mesh.leave()).await {
+        Ok(report) if report.confirmed || mesh.metrics().records_issued == 0 => {
+            info!(confirmed = report.confirmed, waited = ?report.waited, "left");
+        }
+        _ => warn!("left, but no peer confirmed the last records; undelivered ones are lost"),
+    }
+}
