@@ -56,7 +56,7 @@ impl Holding {
                         self.compare_with_all(now);
                     }
                     _ if takes_values || !record.change.adds() => {
-                        self.apply_one(dot, &record, now);
+                        unseen.extend((!self.apply_one(dot, &record, now)).then_some(seq));
                     }
                     _ => {}
                 }
@@ -89,17 +89,18 @@ impl Holding {
             self.compare_with_all(now);
         }
         if let Some((last, text)) = text {
-            unseen.remove(&last);
             self.apply_text(Dot { seq: last, ..dot }, &text, now);
+            if self.seen.contains(Dot { seq: last, ..dot }) {
+                unseen.remove(&last);
+            }
         }
     }
 
     /// Takes in a text that was too long for one record, as that of the last of them.
     pub(in crate::coherence::held) fn apply_text(&mut self, dot: Dot, text: &[u8], now: Instant) {
-        if let Some(record) = ValueRecord::read(text) {
-            self.apply_one(dot, &record, now);
+        if ValueRecord::read(text).is_none_or(|record| self.apply_one(dot, &record, now)) {
+            self.seen.note(dot);
         }
-        self.seen.note(dot);
     }
 
     /// Something is missing here that others may have.
@@ -109,16 +110,17 @@ impl Holding {
         self.look_at = now;
     }
 
-    /// Takes in what a record says, as that of the one that said it first.
-    fn apply_one(&mut self, dot: Dot, record: &ValueRecord<'_>, now: Instant) {
+    /// Applies a record on behalf of its original writer. Returns whether it counts as seen.
+    fn apply_one(&mut self, dot: Dot, record: &ValueRecord<'_>, now: Instant) -> bool {
         let Some(range) = record.of else { return self.apply_said(dot, record, now) };
         let (origin, _, seq) = range;
-        self.apply_said(Dot { origin, seq }, record, now);
+        let counts_as_seen = self.apply_said(Dot { origin, seq }, record, now);
         // What that peer wrote may have come further elsewhere.
         self.met_restored = true;
-        if self.takes_values() {
+        if counts_as_seen && self.takes_values() {
             self.seen.insert(range);
         }
+        counts_as_seen
     }
 
     /// Where nobody whole is known, what sets a value may be from before the last holder ended: others have it in
@@ -127,7 +129,8 @@ impl Holding {
         self.met_whole || self.space.is_whole()
     }
 
-    fn apply_said(&mut self, dot: Dot, record: &ValueRecord<'_>, now: Instant) {
+    /// Applies a record as the write `dot`. Returns whether it counts as seen.
+    fn apply_said(&mut self, dot: Dot, record: &ValueRecord<'_>, now: Instant) -> bool {
         let hash = self.hasher.hash(record.key).0;
         self.greatest = self.greatest.max(record.version);
         let held_under = match record.change {
@@ -147,7 +150,7 @@ impl Holding {
             ValueChange::Clear => {
                 self.space.map.clear(record.version);
                 self.was_cleared = true;
-                return;
+                return true;
             }
             ValueChange::Share { replaced, .. } | ValueChange::Remove { replaced, .. } => {
                 // Those that are on their way yet find that they are over.
@@ -160,12 +163,12 @@ impl Holding {
                     share::apply(map, &self.hasher, key, place, record.change, (takes, times));
                 before.into_iter().for_each(|dot| self.seen.note(dot));
                 self.changed.push(hash);
-                return;
+                return true;
             }
             ValueChange::Set { lives_ms, tags, value } if !is_seen => {
                 entry(tags, value, ends(now, lives_ms))
             }
-            ValueChange::Piece { .. } | ValueChange::Cut => return,
+            ValueChange::Piece { .. } | ValueChange::Cut => return true,
             // A value that was seen before is here, or something came after it. What is older goes in any case: it
             // may have arrived later than what replaced it.
             ValueChange::Set { .. } | ValueChange::Delete => {
@@ -180,10 +183,16 @@ impl Holding {
                 if stays.origin.peer == self.name {
                     self.space.conflicts.fetch_add(1, Relaxed);
                 }
+                // The winner may come from a misnamed snapshot, and be discarded by anti-entropy.
+                // Having seen this write without keeping it would then delete it everywhere.
+                if self.restored && !self.space.is_whole() {
+                    return false;
+                }
             }
             Err(_) => {}
         }
         self.changed.push(hash);
+        true
     }
 
     /// Records are gone, or may be.
