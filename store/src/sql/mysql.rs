@@ -1,0 +1,181 @@
+//! The MySQL and MariaDB store.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use sqlx::mysql::{MySqlDatabaseError, MySqlRow};
+use sqlx::{AssertSqlSafe, Executor as _, MySql, MySqlConnection, MySqlPool, Row as _};
+
+use super::batch::{Batch, NewRow};
+use super::listed::{ROW_OVERHEAD, impl_statements, split};
+use super::operations::impl_store;
+use super::session::{Session, Sessions};
+use super::table::{Index, Layout, check_name, warn_of_missing_index};
+use super::{SqlStore, TableError};
+
+/// The database's clock, in milliseconds since the Unix epoch.
+const NOW: &str = "CAST(UNIX_TIMESTAMP(NOW(3)) * 1000 AS SIGNED)";
+
+const ROW_BYTES: &str = "CAST(LENGTH(id) + LENGTH(value) AS SIGNED)";
+
+const ON_CONFLICT: &str = " ON DUPLICATE KEY UPDATE \
+    value = VALUES(value), codec = VALUES(codec), expires_at = VALUES(expires_at)";
+
+/// An upper bound on the part of a packet that does not depend on its rows.
+const STATEMENT_OVERHEAD: usize = 512;
+
+/// InnoDB's gap locks can deadlock even writes that lock their keys in order.
+const DEADLOCK_RETRIES_MAX: usize = 5;
+
+const ER_NO_SUCH_TABLE: u16 = 1146;
+const ER_LOCK_DEADLOCK: u16 = 1213;
+
+impl_store!(MySql);
+impl_statements!(MySql, MySqlConnection);
+
+impl SqlStore<MySqlPool> {
+    /// Opens a store in `table`, creating the table if it does not exist.
+    ///
+    /// An existing table needs only the `SELECT`, `INSERT`, `UPDATE` and `DELETE` privileges.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`TableError`] if the name is invalid, if it belongs to a view or to a table that
+    /// does not have the store's columns and primary key, or if the database returns an error.
+    pub async fn mysql(pool: MySqlPool, table: &str) -> Result<Self, TableError> {
+        check_name(table)?;
+        let layout = match inspect(&pool, table).await {
+            Err(error) if has_number(&error, ER_NO_SUCH_TABLE) => {
+                let create = format!(
+                    "CREATE TABLE IF NOT EXISTS {table} (id VARBINARY(2000) PRIMARY KEY, \
+                     value LONGBLOB NOT NULL, codec VARCHAR(32) CHARACTER SET utf8mb4 NOT NULL, \
+                     expires_at BIGINT, INDEX (expires_at))"
+                );
+                pool.execute(AssertSqlSafe(create)).await?;
+                inspect(&pool, table).await?
+            }
+            inspected => inspected?,
+        };
+        layout.verify(table, ["varbinary(2000)", "longblob", "varchar(32)", "bigint"])?;
+        if !layout.has_expiry_index() {
+            warn_of_missing_index(table);
+        }
+        let options = pool.connect_options();
+        let (host, port, socket) = (options.get_host(), options.get_port(), options.get_socket());
+        let default = (options.get_database().unwrap_or_default(), table);
+        let (database, name) = table.split_once('.').unwrap_or(default);
+        let scope = format!("mysql {host}:{port} {socket:?} {database} {name}");
+        let sessions = Arc::new(Sessions::new(&pool, Some(scope)));
+        Ok(Self { pool, table: table.to_owned(), sessions })
+    }
+
+    async fn commit_batch(
+        &self,
+        session: &mut Session<'_, MySql>,
+        batch: &Batch<'_>,
+    ) -> sqlx::Result<()> {
+        for _ in 0..DEADLOCK_RETRIES_MAX {
+            match self.try_commit(session, batch).await {
+                Err(error) if has_number(&error, ER_LOCK_DEADLOCK) => {}
+                result => return result,
+            }
+        }
+        self.try_commit(session, batch).await
+    }
+
+    /// Runs one transaction. MySQL has no settings local to a transaction, so the session's
+    /// timeouts are restored afterwards. An abandoned session closes its connection instead.
+    async fn try_commit(
+        &self,
+        session: &mut Session<'_, MySql>,
+        batch: &Batch<'_>,
+    ) -> sqlx::Result<()> {
+        let timeout = batch.timeout.as_secs();
+        let begin = format!(
+            "SELECT @@max_allowed_packet, @@wait_timeout, @@innodb_lock_wait_timeout; BEGIN; \
+             SET SESSION wait_timeout = LEAST(@@wait_timeout, {timeout}), \
+             innodb_lock_wait_timeout = LEAST(@@innodb_lock_wait_timeout, {timeout})"
+        );
+        let settings = session.connection.fetch_all(AssertSqlSafe(begin)).await?;
+        let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
+        let setting = |index: usize| settings.try_get_unchecked::<u32, _>(index);
+        let (packet_max, idle, lock) = (setting(0)? as usize, setting(1)?, setting(2)?);
+        let restore =
+            format!("SET SESSION wait_timeout = {idle}, innodb_lock_wait_timeout = {lock}");
+
+        let mut result = self.send_batch(&mut session.connection, batch, packet_max).await;
+        if result.is_ok() {
+            session.commit_window = Some(batch.timeout);
+            let commit = AssertSqlSafe(format!("COMMIT; {restore}"));
+            result = session.connection.execute(commit).await.map(drop);
+        }
+        if result.is_err() {
+            // If this fails, the connection is broken, and the first error is the better one.
+            let _ = session.connection.execute(AssertSqlSafe(format!("ROLLBACK; {restore}"))).await;
+        }
+        result
+    }
+
+    /// Sends the batch in statements that fit in `packet_max`. A larger one aborts the connection.
+    async fn send_batch(
+        &self,
+        connection: &mut MySqlConnection,
+        batch: &Batch<'_>,
+        packet_max: usize,
+    ) -> sqlx::Result<()> {
+        let bytes_max = packet_max.saturating_sub(STATEMENT_OVERHEAD);
+        let largest = batch.rows.iter().map(NewRow::bytes).max().unwrap_or(0);
+        if largest + ROW_OVERHEAD > bytes_max {
+            return Err(sqlx::Error::InvalidArgument(format!(
+                "row of {largest} bytes is too large for the server's max_allowed_packet of \
+                 {packet_max} bytes; raise that setting"
+            )));
+        }
+        let deleted = batch.deleted_keys();
+        // In a mixed write, deleted keys get a placeholder first, so that all locks are in order.
+        if deleted.len() < batch.rows.len() {
+            for rows in split(&batch.rows, bytes_max, NewRow::bytes) {
+                self.upsert(rows).build().execute(&mut *connection).await?;
+            }
+        }
+        for keys in split(&deleted, bytes_max, |key| key.len()) {
+            self.delete(keys).build().execute(&mut *connection).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Without the hint, the optimizer may scan and lock a whole table. Only this form takes hints.
+fn delete_from(table: &str) -> String {
+    format!("DELETE {table} FROM {table} FORCE INDEX (PRIMARY)")
+}
+
+fn has_number(error: &sqlx::Error, number: u16) -> bool {
+    let error = error.as_database_error().and_then(|e| e.try_downcast_ref::<MySqlDatabaseError>());
+    error.is_some_and(|error| error.number() == number)
+}
+
+/// Uses `SHOW`, which unlike `information_schema` resolves names exactly as other statements do.
+async fn inspect(pool: &MySqlPool, table: &str) -> sqlx::Result<Layout> {
+    let text = |row: &MySqlRow, column: &str| {
+        row.try_get_unchecked::<Option<String>, _>(column).map(Option::unwrap_or_default)
+    };
+    let mut columns = Vec::new();
+    for row in pool.fetch_all(AssertSqlSafe(format!("SHOW COLUMNS FROM {table}"))).await? {
+        // MariaDB reports a display width, and MySQL 8 does not.
+        let kind = text(&row, "Type")?.replace("bigint(20)", "bigint");
+        columns.push((text(&row, "Field")?, kind, text(&row, "Null")? == "YES"));
+    }
+    let mut indexes = BTreeMap::<String, Index>::new();
+    for row in pool.fetch_all(AssertSqlSafe(format!("SHOW INDEX FROM {table}"))).await? {
+        let name = text(&row, "Key_name")?;
+        let (is_primary, is_unique) = (name == "PRIMARY", text(&row, "Non_unique")? == "0");
+        // An index on a prefix of `id` gets the prefix length appended, and so does not match.
+        let columns = text(&row, "Column_name")? + text(&row, "Sub_part")?.as_str();
+        indexes
+            .entry(name)
+            .and_modify(|index| index.columns = format!("{},{columns}", index.columns))
+            .or_insert(Index { columns, is_primary, is_unique });
+    }
+    Ok(Layout { columns, indexes: indexes.into_values().collect() })
+}
