@@ -21,6 +21,7 @@ need ip iproute2
 need iptables iptables
 need mariadbd mariadb-server-core
 need my_print_defaults mariadb-client-core
+need openssl openssl
 need redis-server redis-server
 need shellcheck shellcheck
 need systemd-analyze systemd

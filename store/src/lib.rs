@@ -45,6 +45,7 @@
 //! - `postgres`: `SqlStore::postgres`, `follow_postgres` and `presets::postgres`.
 //! - `mysql`: `SqlStore::mysql`, for MySQL and MariaDB.
 //! - `sqlite`: `SqlStore::sqlite`.
+//! - `tls`: `rediss://` URLs and SQL connections over TLS, through rustls.
 //! - `suite`: conformance tests for your own [`Store`] implementation.
 //! - `all`: all of the above.
 
@@ -79,7 +80,7 @@ pub use follow::follow_postgres;
 pub use follow::follow_redis;
 pub use memory::MemoryStore;
 #[cfg(feature = "redis")]
-pub use redis::RedisStore;
+pub use redis::{RedisConnection, RedisStore};
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub use sql::{SqlStore, TableError};
 pub use store::{Change, Page, Store, StoreError, Stored};

@@ -61,6 +61,8 @@ impl Server {
                 install.args(["--no-defaults", "--auth-root-authentication-method=normal"]);
                 install.args(["--skip-test-db", "--skip-name-resolve"]);
                 install.arg(format!("--datadir={}", data.display()));
+                // A starting server deletes the temporary tables of others in a shared directory.
+                install.env("TMPDIR", folder.path());
                 as_root(&mut install);
                 install
             }
@@ -158,6 +160,7 @@ fn run(kind: Kind, data: &Path, port: u16, arguments: &[String]) -> Child {
             mariadb.args(["--no-defaults", "--bind-address=127.0.0.1", "--skip-name-resolve"]);
             mariadb.arg(format!("--port={port}")).arg(format!("--datadir={}", data.display()));
             mariadb.arg(format!("--socket={}", folder.join("socket").display()));
+            mariadb.env("TMPDIR", folder);
             as_root(&mut mariadb);
             mariadb
         }

@@ -1,0 +1,94 @@
+//! Stores that own their Redis connection: lost writes, and Redis Sentinel.
+
+use std::process::{Child, Command, Stdio};
+
+use redis::{Client, cmd};
+use weft::Raw;
+use weft_store::{RedisStore, Store, presets};
+
+use crate::adapters::{eventually, get, put, redis_command, scan_all, unique_cluster};
+use crate::proxy::Proxy;
+use crate::servers::{Kind, Server};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_write_from_a_lost_connection_is_fenced() {
+    let server = Server::start(Kind::Redis).await;
+    let proxy = Proxy::start(server.port()).await;
+    let client = Client::open(server.url_at(proxy.port())).expect("a valid URL");
+    let store = RedisStore::connect(client, "fenced:").await.expect("the server runs");
+    proxy.silence_existing();
+    let old = [put("a", "old")];
+    tokio::select! {
+        result = store.write(&old) => panic!("the connection is silent: {result:?}"),
+        () = eventually("the write is held", async || proxy.held_bytes() > 500) => {}
+    }
+    proxy.cut_clients();
+    eventually("a write succeeds", async || store.write(&[put("a", "new")]).await.is_ok()).await;
+    proxy.release();
+    eventually("the old write arrives", async || {
+        let calls: String = redis_command(&server.url(), "INFO commandstats").await;
+        calls.contains("cmdstat_eval:") && !calls.contains("cmdstat_eval:calls=1,")
+    })
+    .await;
+    assert_eq!(get(&store, "a").await.as_deref(), Some("new"));
+    assert_eq!(scan_all(&store).await.0, [b"a"], "the fence is not a value");
+}
+
+/// A Sentinel process, which is killed when this is dropped.
+struct Sentinel(Child);
+
+impl Drop for Sentinel {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_sentinel_is_refused_as_a_server_and_followed_as_a_directory() {
+    let mut old = Server::start_with(Kind::Redis, &["--repl-diskless-sync-delay", "0"]).await;
+    let old_port = old.port().to_string();
+    let new = Server::start_with(Kind::Redis, &["--replicaof", "127.0.0.1", &old_port]).await;
+    eventually("the replica is in sync", async || {
+        redis_command::<String>(&old.url(), "INFO replication").await.contains("state=online")
+    })
+    .await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (config, port) = (directory.path().join("sentinel.conf"), crate::ports::reserve().port());
+    let settings =
+        format!("bind 127.0.0.1\nport {port}\nsentinel monitor shop 127.0.0.1 {old_port} 1");
+    std::fs::write(&config, settings).expect("a configuration file");
+    let mut command = Command::new("redis-server");
+    command.arg(&config).arg("--sentinel").current_dir(directory.path()).stdout(Stdio::null());
+    let _sentinel = Sentinel(command.spawn().expect("redis-server is installed"));
+    let url = format!("redis://127.0.0.1:{port}");
+    let sentinel = Client::open(url.as_str()).expect("a valid URL");
+    eventually("it runs", async || sentinel.get_multiplexed_async_connection().await.is_ok()).await;
+
+    let opened = presets::redis::<String>(&unique_cluster(), &url, Raw).await;
+    let error = opened.map(drop).expect_err("a Sentinel is refused");
+    assert!(error.to_string().contains("Redis Sentinel"), "{error}");
+
+    let directory_client = sentinel.clone();
+    let find_primary = move || {
+        let sentinel = directory_client.clone();
+        async move {
+            let mut connection = sentinel.get_multiplexed_async_connection().await?;
+            let mut query = cmd("SENTINEL");
+            query.arg("GET-MASTER-ADDR-BY-NAME").arg("shop");
+            Client::open(query.query_async::<(String, u16)>(&mut connection).await?)
+        }
+    };
+    let store = RedisStore::connect_with(find_primary, "app:").await.expect("the primary runs");
+    store.write(&[put("a", "1")]).await.expect("a write");
+    eventually("a failover starts", async || {
+        let Ok(mut connection) = sentinel.get_multiplexed_async_connection().await else {
+            return false;
+        };
+        cmd("SENTINEL").arg("FAILOVER").arg("shop").exec_async(&mut connection).await.is_ok()
+    })
+    .await;
+    old.kill();
+    eventually("a write succeeds", async || store.write(&[put("a", "2")]).await.is_ok()).await;
+    assert_eq!(redis_command::<String>(&new.url(), "HGET app:a value").await, "2");
+}

@@ -1,0 +1,198 @@
+//! SQL stores classify errors, and replace connections that keep failing.
+
+use std::time::Duration;
+
+use sqlx::pool::PoolOptions;
+use sqlx::{MySqlPool, PgPool, raw_sql};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use weft_store::Store;
+
+use crate::adapters::{
+    DEADLINE, Sql, assert_permanent, assert_transient, eventually, get, pool, put, sqlite_options,
+    sqlite_pool,
+};
+use crate::proxy::Proxy;
+use crate::servers::{Kind, Server};
+
+/// Writes each code as a key, to a table whose trigger raises the error with that code.
+async fn check_codes(store: impl Store, transient: &str, permanent: &str) {
+    for code in transient.split(' ') {
+        let error = store.write(&[put(code, "1")]).await.expect_err("the trigger fails");
+        assert!(error.is_transient(), "{code}: {error}");
+    }
+    for code in permanent.split(' ') {
+        let error = store.write(&[put(code, "1")]).await.expect_err("the trigger fails");
+        assert!(!error.is_transient(), "{code}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_on_postgres_are_transient_if_a_retry_can_succeed() {
+    let server = Server::start(Kind::Postgres).await;
+    let database: PgPool = pool(&server.url(), 2).await;
+    let store = database.open("failing").await.expect("a new table");
+    let trigger = "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS \
+         $$ BEGIN RAISE USING ERRCODE = convert_from(NEW.id, 'UTF8'); END $$; \
+         CREATE TRIGGER fail BEFORE INSERT ON failing FOR EACH ROW EXECUTE FUNCTION fail()";
+    database.run(trigger).await;
+    let transient = "08006 25006 25P03 26000 40001 40P01 53100 53300 55P03 57014 57P01 58030 72000";
+    let permanent = "0A000 22021 23514 28P01 40002 42501 42P01 54000 55000 57P04 XX001";
+    check_codes(store, transient, permanent).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_on_mariadb_are_transient_if_a_retry_can_succeed() {
+    let server = Server::start(Kind::MariaDb).await;
+    let database: MySqlPool = pool(&server.url(), 2).await;
+    database.run("CREATE DATABASE app").await;
+    let store = database.open("app.failing").await.expect("a new table");
+    let trigger = "CREATE TRIGGER app.fail BEFORE INSERT ON app.failing FOR EACH ROW BEGIN \
+         DECLARE number INT DEFAULT CAST(NEW.id AS SIGNED); \
+         SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = number; END";
+    database.run(trigger).await;
+    let transient = "1020 1021 1040 1041 1047 1114 1203 1205 1213 1226 1290 1317 1615 1836 1969";
+    check_codes(store, transient, "1045 1054 1062 1142 1146 1153 1406 4025").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_on_sqlite_are_transient_if_a_retry_can_succeed() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let options = sqlite_options(&directory).busy_timeout(Duration::ZERO);
+    let (database, other) = (sqlite_pool(options.clone()).await, sqlite_pool(options).await);
+    let store = database.open("failing").await.expect("a new table");
+    other.run("BEGIN IMMEDIATE").await;
+    assert_transient(store.write(&[put("a", "1")]).await, "locked");
+    other.run("ROLLBACK").await;
+
+    database.run("PRAGMA max_page_count = 20").await;
+    assert_transient(store.write(&[put("a", vec![0; 1 << 20])]).await, "full");
+    // SQLite has rolled that transaction back by itself, which must not confuse later ones.
+    store.write(&[put("a", "1")]).await.expect("a small value fits");
+    assert_eq!(other.number("SELECT count(*) FROM failing").await, 1);
+
+    // Interrupts the next statement that runs for more than a few instructions.
+    let mut connection = database.acquire().await.expect("a connection");
+    let mut calls = 0;
+    connection.lock_handle().await.expect("a handle").set_progress_handler(50, move || {
+        calls += 1;
+        calls > 1
+    });
+    drop(connection);
+    let batch: Vec<_> = (0..50).map(|key| put([key], "1")).collect();
+    assert_transient(store.write(&batch).await, "interrupted");
+    store.write(&batch).await.expect("a retry succeeds");
+
+    database.run("DROP TABLE failing").await;
+    assert_permanent(store.write(&[put("a", "1")]).await, "no such table");
+}
+
+/// Opens all four connections of `pool`, and waits until they are idle.
+async fn fill<D: sqlx::Database>(pool: &sqlx::Pool<D>) {
+    let all = tokio::try_join!(pool.acquire(), pool.acquire(), pool.acquire(), pool.acquire());
+    drop(all.expect("the server runs"));
+    eventually("the connections are idle", async || pool.num_idle() == 4).await;
+}
+
+/// Checks that one failed write is enough to move the whole pool to the new primary.
+async fn check_failover(store: impl Store, new_primary: &impl Sql) {
+    assert_transient(store.write(&[put("a", "1")]).await, "read-only");
+    store.write(&[put("a", "2")]).await.expect("the retry uses a new connection");
+    assert_eq!(new_primary.number("SELECT count(*) FROM moved").await, 1);
+    for _ in 0..4 {
+        assert_eq!(get(&store, "a").await.as_deref(), Some("2"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_on_postgres_replaces_connections_to_the_demoted_primary() {
+    let demoted = ["-c", "default_transaction_read_only=on"];
+    let (old, new) =
+        tokio::join!(Server::start_with(Kind::Postgres, &demoted), Server::start(Kind::Postgres));
+    let writable = format!("{}?options[default_transaction_read_only]=off", old.url());
+    pool::<sqlx::Postgres>(&writable, 1).await.open("moved").await.expect("a new table");
+    let new_primary: PgPool = pool(&new.url(), 1).await;
+    new_primary.open("moved").await.expect("a new table");
+
+    let proxy = Proxy::start(old.port()).await;
+    let database: PgPool = pool(&old.url_at(proxy.port()), 4).await;
+    let store = database.open("moved").await.expect("a standby has the table too");
+    fill(&database).await;
+    proxy.redirect(new.port());
+    check_failover(store, &new_primary).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_on_mariadb_replaces_connections_to_the_demoted_primary() {
+    let (old, new) = tokio::join!(Server::start(Kind::MariaDb), Server::start(Kind::MariaDb));
+    let roots: [MySqlPool; 2] = [pool(&old.url(), 1).await, pool(&new.url(), 1).await];
+    for root in &roots {
+        root.open("moved").await.expect("a new table");
+        // `read_only` does not apply to root.
+        root.run("CREATE USER app@'127.0.0.1'; GRANT ALL ON moved TO app@'127.0.0.1'").await;
+    }
+    let proxy = Proxy::start(old.port()).await;
+    let database: MySqlPool = pool(&old.url_at(proxy.port()).replace("root@", "app@"), 4).await;
+    let store = database.open("moved").await.expect("it exists");
+    fill(&database).await;
+    proxy.redirect(new.port());
+    roots[0].run("SET GLOBAL read_only = ON").await;
+    check_failover(store, &roots[1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_sql_connection_frees_its_pool_slot() {
+    let server = Server::start(Kind::Postgres).await;
+    let proxy = Proxy::start(server.port()).await;
+    // Without the ping, the silence begins while the store is using the connection.
+    let options = PoolOptions::new().max_connections(1).test_before_acquire(false);
+    let database: PgPool = options.connect(&server.url_at(proxy.port())).await.expect("it runs");
+    let store = database.open("silent").await.expect("a new table");
+    eventually("the connection is idle", async || database.num_idle() == 1).await;
+    proxy.silence_existing();
+    eventually("a read succeeds", async || {
+        matches!(timeout(Duration::from_secs(2), store.get_many(&[b"a"])).await, Ok(Ok(_)))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_sql_writes_leave_a_connection_for_reads() {
+    let server = Server::start(Kind::Postgres).await;
+    let [database, admin]: [PgPool; 2] =
+        [pool(&server.url(), 4).await, pool(&server.url(), 2).await];
+    let store = database.open("locked").await.expect("a new table");
+    let mut lock = admin.begin().await.expect("a transaction");
+    raw_sql("LOCK locked IN EXCLUSIVE MODE").execute(&mut *lock).await.expect("a lock");
+    let mut writers = JoinSet::new();
+    for key in 0..4 {
+        let store = store.clone();
+        writers.spawn(async move { store.write(&[put([key], "1")]).await });
+    }
+    let waiting = || admin.number("SELECT count(*) FROM pg_locks WHERE NOT granted");
+    eventually("the writes are blocked", async || waiting().await >= 3).await;
+    assert_eq!(get(&store, "a").await, None);
+    assert!(waiting().await <= 3);
+    // The server ends the wait, so abandoned writes cannot pile up there.
+    let first = timeout(DEADLINE, writers.join_next()).await.expect("the wait is bounded");
+    assert_transient(first.expect("four writers").expect("no panic"), "lock timeout");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_postgres_read_makes_later_reads_bound_their_lock_wait() {
+    let server = Server::start(Kind::Postgres).await;
+    let [database, admin]: [PgPool; 2] =
+        [pool(&server.url(), 4).await, pool(&server.url(), 2).await];
+    let store = database.open("locked").await.expect("a new table");
+    let mut lock = admin.begin().await.expect("a transaction");
+    raw_sql("LOCK locked").execute(&mut *lock).await.expect("a lock");
+    let waiting = || admin.number("SELECT count(*) FROM pg_locks WHERE NOT granted");
+    tokio::select! {
+        result = store.get_many(&[b"a"]) => panic!("the table is locked: {result:?}"),
+        () = eventually("the read is blocked", async || waiting().await == 1) => {}
+    }
+    let read = timeout(DEADLINE, store.get_many(&[b"a"])).await.expect("the wait is bounded");
+    assert_transient(read, "lock timeout");
+    lock.rollback().await.expect("a rollback");
+    assert_eq!(get(&store, "a").await, None);
+}
