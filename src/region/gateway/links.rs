@@ -209,7 +209,7 @@ impl Inner {
                     // What can't be read is as good as none, and so is what a gateway noted that carried less.
                     let after = after.and_then(|text| self.carried.read_mark(text));
                     let mut resumed = self.resumed.lock().unwrap_or_else(PoisonError::into_inner);
-                    resumed.entry(region.clone()).or_insert(after.is_some());
+                    resumed.entry(region.clone()).or_insert_with(|| after.is_some());
                     let others = others.into_iter().take(PATHS_MAX).map(ToOwned::to_owned);
                     tasks.spawn(inner.export(region.clone(), others.collect(), after, own));
                 }

@@ -45,7 +45,8 @@ impl Inner {
             let lasting = since.iter().filter(|(_, start)| now >= **start + WARN_AFTER);
             let lasting: Arc<Vec<_>> = Arc::new(lasting.map(|(text, _)| text.clone()).collect());
             let before = published.0.gateway_warnings.swap(Arc::clone(&lasting));
-            for warning in lasting.iter().filter(|warning| !before.contains(warning)).cloned() {
+            for warning in lasting.iter().filter(|warning| !before.contains(warning)) {
+                let warning = warning.clone();
                 log::warn!("{warning}");
             }
             sleep(CHECK_EVERY).await;

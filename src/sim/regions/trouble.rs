@@ -32,7 +32,8 @@ const SKEWED: f64 = 0.2;
 const SKEWED_BY: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(3_600);
 /// The same for wall clocks that are wrong by two days to ten years.
 const FAR_OFF: f64 = 0.05;
-const FAR_OFF_BY: Range<Duration> = Duration::from_hours(48)..Duration::from_hours(87_600);
+const FAR_OFF_BY: Range<Duration> =
+    Duration::from_secs(2 * 86_400)..Duration::from_secs(3_650 * 86_400);
 
 /// Returns the error of a new process's wall clock, and whether the clock is behind.
 pub(super) fn draw_clock_skew(draw: &mut Draw) -> (Duration, bool) {
