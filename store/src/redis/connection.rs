@@ -140,6 +140,7 @@ async fn connect(find_primary: Arc<FindPrimary>) -> RedisResult<MultiplexedConne
         #[cfg(feature = "tls")]
         if matches!(client.get_connection_info().addr(), redis::ConnectionAddr::TcpTls { .. }) {
             // `redis` panics if rustls has two providers and no default. An earlier choice stays.
+            #[expect(deprecated, reason = "only for lacking post-quantum key exchange")]
             let _ = rustls::crypto::ring::default_provider().install_default();
         }
         client.get_multiplexed_async_connection_with_config(&config).await
