@@ -130,7 +130,8 @@ impl Shared {
         if self.with_engine(|_| ()).is_some() {
             let probe = self.folder.join(PROBE_FILE);
             let written = fs::write(&probe, [1; 4096]);
-            written.and(fs::remove_file(probe)).map_err(|it| StoreError::Transient(it.into()))?;
+            let removed = fs::remove_file(probe);
+            written.and(removed).map_err(|error| StoreError::Transient(error.into()))?;
         }
         // Do not replace a store that was removed or unmounted with an empty one.
         fs::metadata(self.folder.join("version")).map_err(classify)?;
