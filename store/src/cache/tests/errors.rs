@@ -124,3 +124,23 @@ async fn memory_store_limit_counts_only_live_values() {
     sleep(Duration::from_secs(6)).await;
     users.put("b", "x".repeat(90)).await.expect("the first value has expired");
 }
+
+#[tokio::test]
+async fn cache_keeps_working_after_its_mesh_is_dropped() {
+    let mesh = weft::Mesh::builder("shop").bind("127.0.0.1:0".parse().expect("an address"));
+    let mesh = mesh.start().await.expect("a free port");
+    let other = weft::Mesh::builder("shop").name("other").seed(&mesh.status().addr.to_string());
+    let other = other.bind("127.0.0.1:0".parse().expect("an address"));
+    let other = other.start().await.expect("a free port");
+    for mesh in [&mesh, &other] {
+        mesh.wait_for(|status| status.joined && status.members_alive == 2).await;
+    }
+    let store = Faulty::default();
+    let caches = [mesh, other].map(|mesh| store.cache(&mesh, "users", 0));
+    for (writer, reader, value) in [(0, 1, "1"), (1, 0, "2"), (0, 1, "3")] {
+        caches[writer].put("k", value.into()).await.expect("the mesh still runs");
+        let is_current =
+            async || caches[reader].fetch("k").await.is_ok_and(|it| it == Some(value.into()));
+        super::until("the other peer reloads the key", is_current).await;
+    }
+}
