@@ -12,6 +12,8 @@ mod follow;
 mod follow_redis;
 #[path = "stores/followers.rs"]
 mod followers;
+#[path = "stores/order.rs"]
+mod order;
 #[path = "stores/outage.rs"]
 mod outage;
 mod ports;
