@@ -43,7 +43,6 @@ struct Rules {
     delay: Duration,
     silent_before: usize,
     silent_from: Option<usize>,
-    responses_silent_before: usize,
     /// The number of reads from clients until a silence begins.
     requests_until_silence: Option<usize>,
     cut_before: usize,
@@ -101,11 +100,6 @@ impl Proxy {
         self.shared.rules.send_modify(|rules| rules.silent_from = Some(self.accepted()));
     }
 
-    /// Holds the responses of the connections accepted so far. Their requests still arrive.
-    pub(crate) fn silence_responses(&self) {
-        self.shared.rules.send_modify(|rules| rules.responses_silent_before = self.accepted());
-    }
-
     /// Lets new connections work again. The connections accepted so far become or stay silent.
     pub(crate) fn admit_new(&self) {
         self.shared.rules.send_modify(|rules| {
@@ -116,7 +110,7 @@ impl Proxy {
     /// Ends every silence and delivers the held bytes, even if their sender has disconnected.
     pub(crate) fn release(&self) {
         self.shared.rules.send_modify(|rules| {
-            (rules.silent_before, rules.responses_silent_before) = (0, 0);
+            rules.silent_before = 0;
             (rules.silent_from, rules.requests_until_silence) = (None, None);
         });
     }
@@ -160,10 +154,8 @@ impl Drop for Proxy {
 }
 
 impl Rules {
-    fn is_silent(&self, connection: usize, direction: Direction) -> bool {
-        connection < self.silent_before
-            || self.silent_from.is_some_and(|from| connection >= from)
-            || (direction == Direction::Responses && connection < self.responses_silent_before)
+    fn is_silent(&self, connection: usize) -> bool {
+        connection < self.silent_before || self.silent_from.is_some_and(|from| connection >= from)
     }
 }
 
@@ -206,7 +198,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 
 async fn serve(shared: &Shared, number: usize, client: TcpStream, target: u16) {
     let Ok(server) = TcpStream::connect((Ipv4Addr::LOCALHOST, target)).await else {
-        return shared.until(|rules| !rules.is_silent(number, Direction::Responses)).await;
+        return shared.until(|rules| !rules.is_silent(number)).await;
     };
     for stream in [&client, &server] {
         // Fails only if the connection has already been reset.
@@ -241,7 +233,7 @@ async fn forward(
                 shared.count_request();
             }
             let rules = shared.rules.borrow().clone();
-            if rules.is_silent(number, direction) {
+            if rules.is_silent(number) {
                 shared.held_bytes.fetch_add(chunk.len(), SeqCst);
             }
             let delayed = direction == Direction::Responses && !rules.delay.is_zero();
@@ -256,7 +248,7 @@ async fn forward(
             if let Some((Some(due), _)) = next {
                 sleep_until(due).await;
             }
-            shared.until(|rules| !rules.is_silent(number, direction)).await;
+            shared.until(|rules| !rules.is_silent(number)).await;
             let Some((_, chunk)) = next else { return };
             if to.write_all(&chunk).await.is_err() {
                 return;
