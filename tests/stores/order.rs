@@ -93,7 +93,7 @@ async fn check_delayed_request<S: Store>(
         let users = cache(&mesh, open(server.url_at(proxy.port())).await, 0);
         let key = format!("{cut}-{request}");
         // Prepares the statements.
-        write_until_stored(&users, "warm", Some("1")).await;
+        write_until_stored(&users, &format!("warm-{cut}"), Some("1")).await;
         proxy.silence_after_requests(request);
         let first = users.put(&key, "old".into()).await;
         if proxy.held_bytes() == 0 {
@@ -117,6 +117,8 @@ async fn check_failover<S: Store>(mut old: Server, new: Server, open: impl Async
     let (mesh, proxy) = (mesh().await, Proxy::start(old.port()).await);
     let direct = open(new.url()).await;
     let users = cache(&mesh, open(old.url_at(proxy.port())).await, 100);
+    users.put("a", "0".into()).await.expect("it runs");
+    timeout(DEADLINE, users.wait_for_owed()).await.expect("the old server has the write");
     proxy.silence();
     old.kill();
     for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
@@ -145,8 +147,10 @@ macro_rules! tests {
             #[tokio::test(flavor = "multi_thread")]
             async fn order_survives_delayed_requests() {
                 let server = Server::start($kind).await;
-                check_delayed_request(&server, super::$open, true, Some("new")).await;
-                check_delayed_request(&server, super::$open, false, None).await;
+                tokio::join!(
+                    check_delayed_request(&server, super::$open, true, Some("new")),
+                    check_delayed_request(&server, super::$open, false, None),
+                );
             }
 
             #[tokio::test(flavor = "multi_thread")]
