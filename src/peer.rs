@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_proto::event::{Arrival, Flush, FlushReason, Output, Via};
-use weft_proto::id::{KeyHash, KeyHasher};
+use weft_proto::id::{KeyHash, KeyHasher, Namespace};
 use weft_proto::member::{MemberEvent, MemberState};
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::{Instant, Now};
@@ -21,8 +21,8 @@ use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use crate::coherence::{
-    AnyCache, Discovery, Holder, Invalidation, KnownMember, PublishQueue, Registry, Tokens,
-    WRITES_PATIENCE,
+    AnyCache, Discovery, Holder, Invalidation, KnownMember, PublishQueue, Published, Registry,
+    Tokens, WRITES_PATIENCE,
 };
 use crate::log;
 use crate::trace;
@@ -61,6 +61,8 @@ pub(crate) enum Event<'a> {
     Issued(Arrival),
     /// Caches were flushed.
     Flushed(Flush),
+    /// Anti-entropy changed values of a replicated namespace without a record.
+    Repaired(Namespace),
     /// Members came or went.
     Member(MemberEvent),
     /// A section of the directory arrived.
@@ -124,7 +126,7 @@ impl Peer {
     pub(crate) fn turn(&mut self, driver: &mut impl Driver) {
         let moment = driver.now();
         #[cfg(feature = "planted")]
-        self.apply_now(moment.at, driver);
+        self.apply_now(driver);
         // First: from when a namespace was opened on, records count for it.
         self.holder.look(&self.node, moment.at);
         self.receive(moment, driver);
@@ -141,6 +143,9 @@ impl Peer {
         // Closing the last batch made an output, and what followed from datagrams may have too.
         self.take_outputs(moment.at, driver);
         self.discovery.update(&self.node, &self.registry, self.members_changed, moment);
+        for namespace in self.holder.take_unannounced() {
+            driver.note(&self.node, Event::Repaired(namespace));
+        }
         // Only after all outputs were carried out: the proof is about what the node has given out.
         self.advance_horizon();
         if std::mem::take(&mut self.members_changed) {
@@ -208,7 +213,8 @@ impl Peer {
         let queue = &self.queue;
         self.node.handle_queued(driver.now(), queue.queued());
         self.tokens.accept(self.registry.token_requests(), || queue.queued());
-        self.holder.publish_pieces(&mut self.node, moment);
+        let published = |is_last| self.tokens.published_fragment(is_last);
+        self.holder.publish_pieces(&mut self.node, moment, published);
         for _ in 0..RECORDS_PER_TURN {
             let has_room = |priority| {
                 let is_urgent = priority == Priority::High;
@@ -219,8 +225,14 @@ impl Peer {
             };
             let (priority, keys) = (record.priority(), record.keys());
             if record.kind == RecordKind::Value {
-                self.holder.publish(&mut self.node, moment, record);
-            } else if record.others.is_empty() {
+                match self.holder.publish(&mut self.node, moment, record) {
+                    Published::Nothing => self.tokens.took(priority, 0),
+                    Published::Record => self.tokens.took(priority, 1),
+                    Published::Fragments => self.tokens.took_fragmented(priority),
+                }
+                continue;
+            }
+            if record.others.is_empty() {
                 self.node.publish(moment, &record.record());
             } else {
                 self.node.publish_group(moment, &record.records());
@@ -244,17 +256,19 @@ impl Peer {
                 continue;
             }
             // A flush must not overtake what arrived before it, nor the other way round.
-            self.apply_arrivals(now, driver);
+            self.apply_arrivals(driver);
             let event = match output {
                 Output::Apply(_) => continue,
                 Output::Issued(arrival) => {
-                    self.holder.issued(&self.registry, &arrival, now);
+                    if !self.holder.is_idle() {
+                        self.holder.issued(&self.registry, &arrival, driver.now());
+                    }
                     Event::Issued(arrival)
                 }
                 Output::Holding(from, bytes) => {
                     let (node, said) = (&mut self.node, (from, &bytes[..]));
                     if !self.tokens.heard(node, &self.registry, said, now) {
-                        self.holder.heard(node, &self.registry, said, now);
+                        self.holder.heard(node, &self.registry, said, driver.now().at);
                     }
                     continue;
                 }
@@ -274,25 +288,28 @@ impl Peer {
             };
             driver.note(&self.node, event);
         }
-        self.apply_arrivals(now, driver);
+        self.apply_arrivals(driver);
     }
 
-    fn apply_arrivals(&mut self, now: Instant, driver: &mut impl Driver) {
+    fn apply_arrivals(&mut self, driver: &mut impl Driver) {
         #[cfg(feature = "planted")]
         if self.applies_late {
             return;
         }
-        self.apply_now(now, driver);
+        self.apply_now(driver);
     }
 
     /// Applies what arrived together at once: the caches are told once for each stretch of one
     /// namespace.
-    fn apply_now(&mut self, now: Instant, driver: &mut impl Driver) {
+    fn apply_now(&mut self, driver: &mut impl Driver) {
         if self.arrivals.is_empty() {
             return;
         }
         // First: who asks a cache for them must not find the old value behind it.
-        self.holder.applied(&self.arrivals, now);
+        if !self.holder.is_idle() {
+            // Times to live count from this reading. An earlier one would end them early.
+            self.holder.applied(&self.arrivals, driver.now());
+        }
         let (own, zone) = (self.node.origin().peer, &self.node.config().zone);
         let Self { registry, hasher, hashes, .. } = self;
         let mut open: Option<(&str, Arc<dyn AnyCache>)> = None;

@@ -98,8 +98,8 @@ pub use held::{
     ReplicatedMaps, ReplicatedMeta, ReplicatedState, ReplicatedWrite, Snapshot, check_join,
 };
 #[cfg(feature = "regions")]
-pub(crate) use held::{Comparing, Failure, Pieces, answer, is_replicated};
-pub(crate) use held::{Holder, any_message};
+pub(crate) use held::{Comparing, Failure, Pieces, answer, is_replicated, with_remaining_ttl};
+pub(crate) use held::{Holder, Published, any_message};
 pub use invalidate::Invalidate;
 #[cfg(feature = "regions")]
 pub(crate) use invalidate::Refusal;

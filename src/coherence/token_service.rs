@@ -3,7 +3,7 @@
 //! It also forwards acknowledgement requests to `ack_service` and peer RPCs to `questions`. The
 //! node's driver, either the event loop or the simulator, calls it once per iteration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -32,8 +32,11 @@ const SEEN_LATELY: Duration = Duration::from_secs(60);
 pub(crate) struct Tokens {
     /// Records taken from the queue since the start, by priority.
     taken: [u64; Priority::COUNT],
-    /// How many numbers they got: a group has one for each key.
+    /// The sequence numbers that they used: one for each key of a group, one for each fragment of a
+    /// large write, and none for a refused write.
     numbered: u64,
+    /// For each large write with unpublished fragments, the normal records taken before it.
+    fragmented: VecDeque<u64>,
     /// By priority, each in their order.
     asked: [AskedInTurn; Priority::COUNT],
     acks: AckWaits,
@@ -103,8 +106,29 @@ impl Tokens {
         self.mark_ready();
     }
 
+    /// A write was taken from the queue that is published in fragments later. Requests that were
+    /// made after it was queued wait for its last fragment.
+    pub(crate) fn took_fragmented(&mut self, priority: Priority) {
+        self.fragmented.push_back(self.taken[Priority::Normal as usize]);
+        self.took(priority, 0);
+    }
+
+    /// A fragment of the oldest such write was published.
+    pub(crate) fn published_fragment(&mut self, is_last: bool) {
+        self.numbered += 1;
+        if is_last {
+            self.fragmented.pop_front();
+            self.mark_ready();
+        }
+    }
+
     fn mark_ready(&mut self) {
-        self.asked.iter_mut().for_each(|asked| asked.mark_ready(&self.taken, self.numbered));
+        let mut published = self.taken;
+        self.fragmented
+            .front()
+            .into_iter()
+            .for_each(|&at| published[Priority::Normal as usize] = at);
+        self.asked.iter_mut().for_each(|asked| asked.mark_ready(&published, self.numbered));
     }
 
     /// Whether nobody waits for anything.

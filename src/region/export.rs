@@ -16,6 +16,7 @@ use weft_proto::wire::record::split_message;
 use super::frame::{Frame, Frames, Records};
 use super::values::{Told, Values};
 use super::{Carried, only_drops};
+use crate::coherence::{Registry, with_remaining_ttl};
 use crate::watch::{AppliedBatch, AppliedRun, Part, RecordKind, Watch};
 
 /// Frames are sent when so much waits, or nothing more is there.
@@ -162,6 +163,8 @@ pub(crate) struct Exporter {
     /// Others, whose records it gets through this one.
     others: BTreeSet<String>,
     values: Values,
+    /// Has this gateway's replicas, which know when each value expires.
+    registry: Arc<Registry>,
     /// Namespaces whose values are to be compared.
     lacks: BTreeSet<Arc<str>>,
     /// Records, since the beginning.
@@ -172,7 +175,12 @@ pub(crate) struct Exporter {
 
 impl Exporter {
     /// To a region, and of `others` too; `is_new` if that knows nothing of this one.
-    pub(crate) fn new(to: Label, others: BTreeSet<String>, is_new: bool) -> Self {
+    pub(crate) fn new(
+        registry: Arc<Registry>,
+        to: Label,
+        others: BTreeSet<String>,
+        is_new: bool,
+    ) -> Self {
         Self {
             clears_all: is_new,
             crossed: true,
@@ -183,6 +191,7 @@ impl Exporter {
             to,
             others,
             values: Values::default(),
+            registry,
             lacks: BTreeSet::new(),
             records: 0,
             #[cfg(feature = "planted")]
@@ -375,7 +384,16 @@ impl Exporter {
                 let told = text.filter(|_| applied.kind == RecordKind::Value).map(|text| {
                     let origin = Origin { peer: PeerId(batch.peer), boot: Boot(batch.boot) };
                     let record = (origin, batch.first_seq + at as u64);
-                    self.values.tell(&applied.namespace, record, text)
+                    match self.values.tell(&applied.namespace, record, text) {
+                        Told::Text(text) => with_remaining_ttl(
+                            &self.registry,
+                            &carried.hasher,
+                            &applied.namespace,
+                            text,
+                        )
+                        .map_or(Told::Missing, Told::Text),
+                        told => told,
+                    }
                 });
                 let text = match &told {
                     None => text,

@@ -61,6 +61,7 @@ impl Driver for Io {
                 self.watchers.issued(node, &arrival);
             }
             Event::Flushed(flush) => self.watchers.flushed(node, &flush),
+            Event::Repaired(namespace) => self.watchers.repaired(&namespace),
             Event::Member(event) => self.members.push(event),
             Event::Directory(from, bytes) => self.directory.handle(from, &bytes),
             Event::Left(confirmed) => self.left = Some(confirmed),

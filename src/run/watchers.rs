@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use weft_proto::event::{Arrival, Flush, FlushReason};
+use weft_proto::id::Namespace;
 use weft_proto::node::Node;
 use weft_proto::shards::{SHARDS, Touched};
 use weft_proto::time::Now;
@@ -61,6 +62,15 @@ impl Watchers {
             }
         };
         let flushed = self.flushes.add(now(), cause, namespaces(&flush.whole), reason);
+        self.channel.tell(WatchBatch::Flushed(flushed));
+    }
+
+    /// Reports that anti-entropy changed values of a replicated namespace.
+    pub(super) fn repaired(&mut self, namespace: &Namespace) {
+        let name = namespace.to_string();
+        let reason = format!("repaired: anti-entropy changed values of {name}");
+        let namespaces = Some(vec![FlushedNamespace { name, is_whole: true }]);
+        let flushed = self.flushes.add(now(), FlushCause::Repaired, namespaces, reason);
         self.channel.tell(WatchBatch::Flushed(flushed));
     }
 

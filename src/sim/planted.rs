@@ -189,6 +189,7 @@ impl Plant {
             seen_united: plant == Some(Self::SeenUnited),
             clear_not_copied: plant == Some(Self::ClearNotCopied),
             whole_unasked: plant == Some(Self::WholeUnasked),
+            deadlines_unverified: false,
         }
     }
 

@@ -74,6 +74,8 @@ pub(super) struct Process {
     #[cfg(feature = "planted")]
     optimistic: bool,
     turns: u64,
+    /// How often watchers were told that anti-entropy had changed values.
+    pub(super) repairs: u64,
     /// When the caches' house is to be kept again, in true time.
     housekeep_at: u64,
 }
@@ -89,6 +91,7 @@ struct Hands<'a> {
     notes: &'a mut Vec<Note>,
     taken: usize,
     left: bool,
+    repairs: &'a mut u64,
 }
 
 impl Driver for Hands<'_> {
@@ -131,6 +134,7 @@ impl Driver for Hands<'_> {
                 self.left = true;
                 self.notes.push(Note::Left(at, confirmed));
             }
+            Event::Repaired(_) => *self.repairs += 1,
             Event::Directory(..) => {}
         }
     }
@@ -196,6 +200,7 @@ impl Process {
             #[cfg(feature = "planted")]
             optimistic: false,
             turns: 0,
+            repairs: 0,
             housekeep_at: 0,
         }
     }
@@ -225,9 +230,9 @@ impl Process {
     /// One turn of its peer, and of whoever keeps its caches' house.
     pub(super) fn turn(&mut self, at: PeerAt, wire: &mut Wire, notes: &mut Vec<Note>) {
         self.registry.decode();
-        let Self { peer, clock, inbox, host, .. } = self;
+        let Self { peer, clock, inbox, host, repairs, .. } = self;
         let (host, now) = (*host, clock.now());
-        let mut hands = Hands { at, host, now, inbox, wire, notes, taken: 0, left: false };
+        let mut hands = Hands { at, host, now, inbox, wire, notes, taken: 0, left: false, repairs };
         peer.turn(&mut hands);
         let (taken, left) = (hands.taken, hands.left);
         self.left |= left;

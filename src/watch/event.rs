@@ -136,6 +136,9 @@ pub enum FlushCause {
         /// The sequence number of the last lost record, inclusive.
         to: u64,
     },
+    /// Anti-entropy changed values of a replicated namespace, and no record reports which. For
+    /// example, another replica restored a newer snapshot. The values remain readable.
+    Repaired,
 }
 
 /// A namespace affected by a flush.

@@ -79,6 +79,7 @@ impl From<&Flushed> for FlushedLine {
         let (cause, gone) = match &flushed.cause {
             FlushCause::Joined => ("joined", None),
             FlushCause::Away => ("away", None),
+            FlushCause::Repaired => ("repaired", None),
             FlushCause::Gone { origin, boot, from, to, .. } => {
                 let (origin, boot, from, to) = (origin.clone(), *boot, *from, *to);
                 ("gone", Some(GoneRow { origin, boot, from, to }))

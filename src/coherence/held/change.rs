@@ -46,6 +46,8 @@ pub(super) enum Changed {
 pub(crate) struct Change {
     /// What must be there for it to happen; anything, if there is none.
     pub(super) expects: Option<Expected>,
+    /// Whether the write keeps the deadline of the value that it expects.
+    pub(super) keeps_deadline: bool,
     /// How many others are to have it before its writer is told, and for how long that is waited for.
     pub(super) copies: usize,
     pub(super) patience: Duration,
@@ -55,16 +57,18 @@ pub(crate) struct Change {
 
 impl Change {
     pub(super) fn new(
-        expects: Option<Expected>,
+        (expects, keeps_deadline): (Option<Expected>, bool),
         (copies, patience): (usize, Duration),
     ) -> (Self, oneshot::Receiver<Changed>) {
         let (waiting, outcome) = oneshot::channel();
-        (Self { expects, copies, patience, waiting: Mutex::new(Some(waiting)) }, outcome)
+        let waiting = Mutex::new(Some(waiting));
+        (Self { expects, keeps_deadline, copies, patience, waiting }, outcome)
     }
 
     /// One that nobody waits for.
-    pub(super) const fn unawaited() -> Self {
-        Self { expects: None, copies: 0, patience: Duration::ZERO, waiting: Mutex::new(None) }
+    pub(super) fn unawaited() -> Self {
+        let (patience, waiting) = (Duration::ZERO, Mutex::new(None));
+        Self { expects: None, keeps_deadline: false, copies: 0, patience, waiting }
     }
 
     /// Whether its writer waits still.

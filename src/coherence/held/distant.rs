@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use weft_proto::id::{Boot, Origin, PeerId};
+use weft_proto::id::{Boot, KeyHasher, Origin, PeerId};
 use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::time::Instant;
 use weft_proto::wire::value::{RecordRange, RecordRanges, Tags, ValueChange, ValueRecord};
 
-use super::map::{Entry, Stamp};
+use super::map::{Entry, NEVER, Stamp};
 use super::round::Round;
 use super::says::{Says, lives_ms};
 use super::seen::{Dot, Seen};
@@ -47,6 +47,39 @@ pub(crate) enum Failure {
 /// Returns whether this peer has a replica of a namespace.
 pub(crate) fn is_replicated(registry: &Registry, name: &str) -> bool {
     registry.spaces().opened(name).is_some()
+}
+
+/// Replaces the time to live in a record's text with what remains of it on this replica, because
+/// the record may have waited in the log. Returns `None` if this replica cannot tell, so that the
+/// value is left to anti-entropy.
+pub(crate) fn with_remaining_ttl(
+    registry: &Registry,
+    hasher: &KeyHasher,
+    namespace: &str,
+    text: Vec<u8>,
+) -> Option<Vec<u8>> {
+    let mut record = ValueRecord::read(&text)?;
+    let (lives, field) = match &mut record.change {
+        ValueChange::Set { lives_ms: lives @ 1.., .. } => (lives, None),
+        ValueChange::Share { lives_ms: lives @ 1.., field, .. } => (lives, Some(*field)),
+        _ => return Some(text),
+    };
+    let Some(opened) = registry.spaces().opened(namespace) else { return Some(text) };
+    let name = field.unwrap_or_default();
+    let bucket = opened.space.map.bucket(share::hash_of(hasher, hasher.hash(record.key).0, name));
+    let mut parts =
+        bucket.iter().filter(|one| one.key() == record.key && share::field_of(one) == name);
+    let now = registry.time().now().as_nanos();
+    match parts.clone().find(|one| !one.is_gone && one.ends > now) {
+        Some(live) if live.ends == NEVER => return Some(text),
+        Some(live) => *lives = lives_ms(live, now).min(*lives),
+        // The value has ended, but its record must still replace older values in the other region.
+        None if field.is_none() && parts.any(|one| one.stamp.version >= record.version) => {
+            *lives = 1
+        }
+        None => return None,
+    }
+    record.text()
 }
 
 /// Tells one holding from the next: what one has seen says nothing of the other's values.
@@ -141,7 +174,7 @@ impl Comparing {
         let with = Origin { peer: PeerId(0), boot: Boot(0) };
         // Truncation: any number will do that was not used lately.
         let number = place.now() as u32;
-        let round = Round::new(with, number, Duration::ZERO, place.space().limit);
+        let round = Round::new(with, number, Duration::ZERO, place.space().limit).rechecking();
         let (agrees, failure, is_over, late) = (false, None, false, BTreeSet::new());
         Some(Self { place, round, seen, greatest, version_max, agrees, failure, is_over, late })
     }
@@ -241,7 +274,8 @@ impl Comparing {
                 let Dot { origin, seq } = gone.dot();
                 let replaced = RecordRanges::bytes(&[(origin, seq, seq)]);
                 let replaced = RecordRanges::read(&replaced).unwrap_or_default();
-                let change = ValueChange::Remove { field: None, replaced };
+                // Naming the field spares the replicas a scan of all fields of the key.
+                let change = ValueChange::Remove { field: Some(share::field_of(gone)), replaced };
                 lacking
                     .extend(ValueRecord { version: 1, key: gone.key(), of: None, change }.text());
             }

@@ -6,12 +6,16 @@
 //! unrecoverable, or a previously synchronised replica appears), and otherwise every few seconds
 //! with each other replica in turn.
 
+mod anti_entropy;
 mod apply;
 mod copies;
 #[cfg(feature = "planted")]
 mod planted;
+mod verify;
 
+pub(super) use self::apply::Delivery;
 use self::copies::Copies;
+use self::verify::{Unverified, Verification};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,14 +27,16 @@ use weft_proto::limits::HOLDING_BYTES_LEAST;
 use weft_proto::node::Node;
 use weft_proto::rng::mix;
 use weft_proto::time::{Instant, Now};
-use weft_proto::wire::value::VERSION_MAX;
+use weft_proto::wire::value::{RecordRange, ValueRecord};
 
 use super::Seen;
-use super::map::{Entry, LEAVES};
+use super::capacity;
+use super::contiguous::{Contiguous, Cursors};
+use super::expiry::mark_version;
 use super::pieces::Pieces;
 use super::round::Round;
 use super::says::{SEEN_HEAD_BYTES, Says};
-use super::serve::{self, ANSWER_BYTES};
+use super::serve::{self, ANSWER_BYTES, Pinned};
 use super::snapshot::Noted;
 use super::space::{Space, Standing};
 
@@ -52,9 +58,10 @@ const COMPARE_EVERY: Duration = Duration::from_secs(10);
 const COMPARE_FIRST: Duration = Duration::from_secs(1);
 /// A holder that did not answer is left alone for this long.
 const REST: Duration = Duration::from_secs(1);
-/// What has expired is looked for in a part of the leaves each second, and in all within 16.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
-const SWEEP_PARTS: usize = 16;
+/// How often expired values are removed, and unfinished work is retried.
+const TICK: Duration = Duration::from_secs(1);
+/// Expired values that one iteration of the event loop removes: a few milliseconds of work.
+const EXPIRED_PER_TURN: usize = 4_096;
 
 /// What a member has said of the namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +81,8 @@ struct Other {
     /// When what it has was last taken over; not since something may have been missed.
     joined_at: Option<Instant>,
     rests_until: Instant,
+    /// The large value that it is fetching from this replica.
+    pinned: Option<Pinned>,
 }
 
 /// What this peer has written, and what has no number yet.
@@ -128,9 +137,20 @@ pub(super) struct Holding {
     /// When it compares with another one, whatever it may have missed.
     compare_at: Instant,
     quiet_since: Instant,
-    sweep_at: Instant,
-    swept: usize,
-    pub(super) look_at: Instant,
+    /// Expired values are not removed before this, so that one wake-up handles many.
+    expire_at: Instant,
+    lives_at: Instant,
+    look_at: Instant,
+    /// The time under which the holder has scheduled this replica.
+    pub(super) scheduled: Instant,
+    cursors: Cursors,
+    unverified: Unverified,
+    /// What the current round verifies, if it is not a full round.
+    verifying: Option<Verification>,
+    /// The hash whose first fragment arrived late in the current round.
+    late_part: Option<u64>,
+    /// Whether anti-entropy has changed values for which watchers get no record.
+    has_unannounced: bool,
     /// Hashes of keys whose values changed, for the caches that show them.
     pub(super) changed: Vec<u64>,
     pub(super) was_cleared: bool,
@@ -143,7 +163,12 @@ pub(super) struct Holding {
 }
 
 impl Holding {
-    pub(super) fn new(space: Arc<Space>, node: &Node, now: Instant) -> Self {
+    pub(super) fn new(
+        space: Arc<Space>,
+        node: &Node,
+        contiguous: &Contiguous,
+        now: Instant,
+    ) -> Self {
         let origin = node.origin();
         // Truncation: any number that was not used lately will do.
         let life = mix(origin.peer.0 ^ origin.boot.0 ^ mix(now.as_nanos())) as u32 | 1;
@@ -164,9 +189,15 @@ impl Holding {
             life,
             compare_at: now + COMPARE_EVERY,
             quiet_since: now,
-            sweep_at: now + SWEEP_EVERY,
-            swept: 0,
+            expire_at: now,
+            lives_at: now + TICK,
             look_at: now,
+            scheduled: now,
+            cursors: Cursors::new(contiguous),
+            unverified: Unverified::default(),
+            verifying: None,
+            late_part: None,
+            has_unannounced: false,
             changed: Vec::new(),
             was_cleared: false,
             pending: Pending::default(),
@@ -198,11 +229,35 @@ impl Holding {
         is_new
     }
 
-    /// The version of a write that is about to be published: above all that are known.
-    pub(super) fn next_version(&mut self, now: Now) -> u64 {
+    /// Returns the version for a local write, which is greater than all known versions.
+    pub(super) fn next_version(&mut self, now: Now, keeps_deadline: bool) -> u64 {
         let next = (now.wall.as_millis() << VERSION_SHIFT).max(self.greatest + 1);
-        self.greatest = next.min(VERSION_MAX);
+        self.greatest = mark_version(next, keeps_deadline);
         self.greatest
+    }
+
+    /// Checks a local write against the size limit. See [`capacity::admit`].
+    pub(super) fn admit(&mut self, write: (u64, &ValueRecord<'_>), now: Instant) -> Option<usize> {
+        let forgotten = |dot| self.seen.note(dot);
+        capacity::admit(&self.space, write, (self.pending.bytes, now.as_nanos()), forgotten)
+    }
+
+    /// Accounts for a contiguous range of a stream. Its records of this namespace have been applied.
+    pub(super) fn catch_up_with(&mut self, range: RecordRange) {
+        if let Some(range) = self.cursors.advance(range).filter(|_| self.takes_values()) {
+            self.seen.insert(range);
+        }
+    }
+
+    /// Like [`catch_up_with`](Self::catch_up_with), for a range that will not grow.
+    pub(super) fn finish_range(&mut self, range: RecordRange) {
+        self.catch_up_with(range);
+        self.cursors.end(range.0);
+    }
+
+    /// Brings the causal context up to date for all streams.
+    pub(super) fn catch_up(&mut self, contiguous: &Contiguous) {
+        contiguous.iter().for_each(|(&origin, &(lo, hi))| self.catch_up_with((origin, lo, hi)));
     }
 
     /// Members came or went.
@@ -218,7 +273,7 @@ impl Holding {
             self.others.entry(peer).or_insert_with(|| {
                 self.quiet_since = now;
                 let (holds, asked_at, asks, joined_at) = (Holds::Unknown, None, 0, None);
-                Other { boot, holds, asked_at, asks, joined_at, rests_until: now }
+                Other { boot, holds, asked_at, asks, joined_at, rests_until: now, pinned: None }
             });
         }
         let is_there =
@@ -290,12 +345,14 @@ impl Holding {
                 self.look_at = now;
             }
             Says::AskSeen { round, after, .. } => {
+                other.pinned = None;
                 let known = (self.greatest, self.space.map.cleared());
                 let room = HOLDING_BYTES_LEAST - SEEN_HEAD_BYTES - self.space.name.as_str().len();
                 let says = serve::seen(&self.seen, (round, self.life), after, known, room);
                 self.say(node, from.peer, &says, now);
             }
             Says::AskPrints { round, groups, .. } => {
+                self.expire(now);
                 for says in serve::prints(&self.space.map, round, groups) {
                     self.say(node, from.peer, &says, now);
                 }
@@ -303,14 +360,9 @@ impl Holding {
             Says::AskValues { round, question, small, offset, hashes, .. } => {
                 let most = node.holding_bytes_max(from.peer);
                 let room = if small { HOLDING_BYTES_LEAST.min(most) } else { most };
-                let (of, now_nanos) = ((round, question), now.as_nanos());
-                for says in serve::values(
-                    &self.space,
-                    of,
-                    (&hashes, offset),
-                    (room, ANSWER_BYTES),
-                    now_nanos,
-                ) {
+                let (source, wanted) = ((&*self.space, &mut other.pinned), (&hashes[..], offset));
+                let (of, bytes) = ((round, question), (room, ANSWER_BYTES));
+                for says in serve::pinned_values(source, of, wanted, bytes, now.as_nanos()) {
                     self.say(node, from.peer, &says, now);
                 }
             }
@@ -325,85 +377,6 @@ impl Holding {
                 if self.round.as_ref().is_some_and(is_it) {
                     self.answered(node, now, says);
                 }
-            }
-        }
-    }
-
-    fn answered(&mut self, node: &mut Node, now: Instant, says: Says) {
-        #[cfg(feature = "planted")]
-        let says = self.mishear(says);
-        let Some(round) = &mut self.round else { return };
-        let goes_on = match says {
-            Says::Over { .. } => {
-                (self.round, self.look_at) = (None, now);
-                false
-            }
-            Says::Seen { life, .. } if !round.is_of(life) => {
-                (self.round, self.look_at) = (None, now);
-                false
-            }
-            Says::Seen { greatest, cleared, is_last, ranges, .. } => {
-                self.greatest = self.greatest.max(greatest);
-                if cleared > self.space.map.cleared() {
-                    self.space.map.clear(cleared);
-                    self.was_cleared = true;
-                }
-                round.seen(ranges, is_last)
-            }
-            Says::Prints { group, prints, .. } => round.prints(group, &prints, &self.space.map),
-            Says::Values { answers, hashes, entries, .. } if round.takes_values() => {
-                self.take_over(hashes, entries);
-                self.round.as_ref().is_some_and(|round| round.goes_on(answers))
-            }
-            Says::Part { answers, hash, print, offset, whole, bytes, .. } => {
-                let (place, part) = ((hash, print), (offset as usize, whole as usize));
-                if let Some(entries) = round.part(place, part, &bytes, now) {
-                    self.take_over((hash, hash), entries);
-                }
-                self.round.as_ref().is_some_and(|round| round.goes_on(answers))
-            }
-            _ => false,
-        };
-        if goes_on {
-            self.ask(node, now);
-        }
-    }
-
-    fn take_over(&mut self, hashes: (u64, u64), entries: Vec<Entry>) {
-        #[cfg(feature = "planted")]
-        self.mistake_shown();
-        let Some(round) = &mut self.round else { return };
-        self.greatest =
-            entries.iter().map(|entry| entry.stamp.version).fold(self.greatest, u64::max);
-        let changed = &mut self.changed;
-        self.space
-            .map
-            .join(hashes, entries, (&mut self.seen, &round.shown), |hash| changed.push(hash));
-        round.cover(hashes);
-    }
-
-    /// Asks what is next in the round, or ends it.
-    fn ask(&mut self, node: &mut Node, now: Instant) {
-        let is_empty = self.space.map.len() == 0;
-        let Some(round) = &mut self.round else { return };
-        let with = round.with.peer;
-        match round.ask(now, is_empty) {
-            Ok(question) => self.say(node, with, &question, now),
-            Err(is_done) => {
-                let round = self.round.take();
-                let Some(other) = self.others.get_mut(&with) else { return };
-                if is_done {
-                    let is_outdated = round.as_ref().is_some_and(|round| round.is_outdated);
-                    round.into_iter().for_each(|round| self.seen.merge(round.shown));
-                    other.joined_at = (!is_outdated).then_some(now);
-                    if other.holds == Holds::Whole && !is_outdated {
-                        self.become_whole(node, now);
-                    }
-                } else {
-                    // It may hold nothing any more.
-                    (other.holds, other.asks, other.rests_until) = (Holds::Unknown, 0, now + REST);
-                }
-                self.look_at = now;
             }
         }
     }
@@ -477,7 +450,7 @@ impl Holding {
     }
 
     /// Tells those who want to know what the values reflect, and takes in what they do beside.
-    pub(super) fn tell(&mut self) {
+    pub(super) fn tell(&mut self, contiguous: &Contiguous) {
         let learned = take(&mut *self.space.learned.lock().unwrap_or_else(PoisonError::into_inner));
         for Noted { seen, greatest } in learned {
             self.seen.merge(seen);
@@ -485,24 +458,32 @@ impl Holding {
         }
         let asking = take(&mut *self.space.asking.lock().unwrap_or_else(PoisonError::into_inner));
         for asks in asking {
+            self.catch_up(contiguous);
             // Whoever asked may have given up.
             let _ = asks.send(Noted { seen: self.seen.clone(), greatest: self.greatest });
         }
     }
 
-    /// Does what is due, and says when to come again.
+    /// Returns when [`drive`](Self::drive) has to run next.
+    pub(super) fn due(&self) -> Instant {
+        let expiry = self.space.map.next_deadline().map(Instant::from_nanos);
+        expiry.map_or(self.look_at, |at| at.max(self.expire_at).min(self.look_at))
+    }
+
+    /// Runs the timers.
     pub(super) fn drive(&mut self, node: &mut Node, now: Instant) {
+        if now >= self.expire_at {
+            self.expire(now);
+        }
         if now < self.look_at {
             return;
         }
-        if now >= self.sweep_at {
-            self.sweep_at = now + SWEEP_EVERY;
-            self.swept = (self.swept + 1) % SWEEP_PARTS;
-            let leaves = (self.swept..LEAVES).step_by(SWEEP_PARTS);
-            let forgotten = self.space.map.sweep(leaves, now.as_nanos());
-            forgotten.into_iter().for_each(|dot| self.seen.note(dot));
-            self.look_for_earlier_lives(node);
+        let mut has_work = now < self.lives_at;
+        if !has_work {
+            self.lives_at = now + TICK;
+            has_work = !self.look_for_earlier_lives(node);
         }
+        self.unverified.prune(now, |peer| self.others.contains_key(&peer));
         self.ask_members(node, now);
         self.drive_copies(node, now);
         match &self.round {
@@ -517,10 +498,28 @@ impl Holding {
             matches!(other.holds, Holds::Unknown | Holds::Whole) && other.joined_at.is_none()
         };
         self.space.is_recovering.store(self.others.values().any(may_have_more), Relaxed);
-        let soon = now + if self.space.is_whole() { SWEEP_EVERY } else { ASK_EVERY };
-        let round = self.round.as_ref().map_or(soon, Round::deadline);
-        let copies = self.copies_due().unwrap_or(soon);
-        self.look_at = soon.min(round).min(self.sweep_at).min(copies);
+        has_work |= self.others.values().any(|other| match other.holds {
+            Holds::Unknown | Holds::Partly => true,
+            Holds::Whole => other.joined_at.is_none() || now >= self.compare_at,
+            Holds::Nothing => false,
+        });
+        // An idle replica sleeps until its next periodic round.
+        let pause = match (self.space.is_whole(), has_work) {
+            (false, _) => ASK_EVERY,
+            (true, true) => TICK,
+            (true, false) => COMPARE_EVERY,
+        };
+        let periodic = [Some(self.compare_at), self.unverified.next_at()];
+        let periodic = periodic.into_iter().flatten().filter(|&at| at > now);
+        let due = self.round.as_ref().map(Round::deadline).into_iter().chain(self.copies_due());
+        self.look_at = due.chain(periodic).fold(now + pause, Instant::min);
+    }
+
+    /// Removes expired values, so that they count neither for the size limit nor in fingerprints.
+    fn expire(&mut self, now: Instant) {
+        let forgotten = |dot| self.seen.note(dot);
+        let has_more = self.space.map.expire(now.as_nanos(), EXPIRED_PER_TURN, forgotten);
+        self.expire_at = if has_more { now } else { now + TICK };
     }
 
     fn ask_members(&mut self, node: &mut Node, now: Instant) {
@@ -540,30 +539,6 @@ impl Holding {
             }
         }
         asked.into_iter().for_each(|peer| self.say(node, peer, &self.holds(true), now));
-    }
-
-    /// Compares with whoever may have something that is missing here, or else with the one that was not
-    /// compared with for longest.
-    fn begin_round(&mut self, node: &mut Node, now: Instant) {
-        let own_whole = self.space.is_whole();
-        let any_whole = self.others.values().any(|other| other.holds == Holds::Whole);
-        let is_time = own_whole && now >= self.compare_at;
-        // Only the replica that will be the first collects values from unsynchronised ones.
-        let is_lowest = self.holders().next().is_none_or(|peer| node.origin().peer < peer);
-        let counts = |other: &Other| {
-            let holds = other.holds == Holds::Whole
-                || (other.holds == Holds::Partly && is_lowest && !own_whole && !any_whole);
-            let is_due = other.joined_at.is_none() || is_time;
-            holds && is_due && now >= other.rests_until
-        };
-        let next = self.others.iter().filter(|(_, other)| counts(other));
-        let next = next.min_by_key(|(_, other)| other.joined_at.map_or(0, Instant::as_nanos));
-        let Some((&peer, other)) = next else { return };
-        (self.rounds, self.compare_at) = (self.rounds.wrapping_add(1), now + COMPARE_EVERY);
-        let with = Origin { peer, boot: other.boot };
-        let trip = node.round_trip(peer);
-        self.round = Some(Round::new(with, self.rounds, trip, self.space.limit));
-        self.ask(node, now);
     }
 
     /// Whether it is the first holder of all: nobody else can be whole.

@@ -15,11 +15,15 @@
 //! | `merge` | Conflict resolution strategies |
 //! | `share` | Per-writer CRDT state |
 //! | `maps` | [`ReplicatedMaps`]: keys with fields |
+//! | `entry` | One stored value |
 //! | `map` | Storage, ordered by key hash |
+//! | `expiry` | Rules that give a value one deadline on all replicas |
+//! | `capacity` | The size limit |
 //! | `history` | Previous versions of keys |
 //! | `meta` | Value metadata |
 //! | `pieces` | Reassembly of values that span several records |
 //! | `seen` | Causal context |
+//! | `contiguous` | Deferred updates of the causal context |
 //! | `holder` | Event-loop state of all replicated namespaces |
 //! | `holding` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
 //! | `round` | Anti-entropy, requesting side |
@@ -30,11 +34,15 @@
 //! | `error` | Errors |
 
 mod builder;
+mod capacity;
 mod change;
 mod codec;
+mod contiguous;
 #[cfg(feature = "regions")]
 mod distant;
+mod entry;
 mod error;
+mod expiry;
 mod handle;
 mod history;
 mod holder;
@@ -53,8 +61,6 @@ mod snapshot;
 mod space;
 mod write;
 
-use std::time::Duration;
-
 pub use self::builder::ReplicatedBuilder;
 pub(crate) use self::change::Change;
 #[cfg(feature = "json")]
@@ -63,11 +69,11 @@ pub use self::codec::Json;
 pub use self::codec::Postcard;
 pub use self::codec::{Codec, CodecError, Raw};
 #[cfg(feature = "regions")]
-pub(crate) use self::distant::{Comparing, Failure, answer, is_replicated};
+pub(crate) use self::distant::{Comparing, Failure, answer, is_replicated, with_remaining_ttl};
 pub use self::error::ReplicatedError;
 pub use self::handle::{Pages, Replicated};
 pub use self::history::Past;
-pub(crate) use self::holder::Holder;
+pub(crate) use self::holder::{Holder, Published};
 pub use self::maps::ReplicatedMaps;
 pub use self::merge::check_join;
 pub use self::meta::{RecordId, ReplicatedMeta};
@@ -102,9 +108,6 @@ pub(crate) struct Planted {
     pub(crate) clear_not_copied: bool,
     /// A holder takes itself for whole while no other one has said that it is.
     pub(crate) whole_unasked: bool,
-}
-
-/// When a value expires that lives for so long, in nanoseconds on this process's clock; with 0 never.
-fn ends(now: u64, lives_ms: u32) -> u64 {
-    if lives_ms == 0 { map::NEVER } else { map::after(now, Duration::from_millis(lives_ms.into())) }
+    /// The time to live of a late record is counted from its arrival, and never verified.
+    pub(crate) deadlines_unverified: bool,
 }

@@ -6,7 +6,7 @@
 //! differ. It records completed hash ranges, so a retry after a lost response asks only for the
 //! rest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use weft_proto::id::Origin;
@@ -15,9 +15,10 @@ use weft_proto::rng::mix;
 use weft_proto::time::Instant;
 use weft_proto::wire::value::RecordRange;
 
-use super::map::{Entry, LEAVES, Map, hashes_of};
+use super::map::{Entry, LEAVES, Map, hashes_of, leaf_of};
 use super::says::{Answers, HASHES_MAX, PRINTS, Says, take_entries};
 use super::seen::{Dot, Seen};
+use super::share::is_same_value;
 
 /// How long to wait for an answer at first, beside the round trip. It doubles with each try.
 const PATIENCE_MIN: Duration = Duration::from_millis(20);
@@ -27,6 +28,10 @@ const TRIES_MAX: u32 = 12;
 /// Values of one hash that have arrived in part take at least so much, and as much as the namespace may hold. Beyond it
 /// the last of them begin anew.
 const PARTS_BYTES_LEAST: usize = 8 << 20;
+/// How often fingerprints that differ are compared again, in a round that expects no difference.
+const RECHECKS_MAX: u32 = 3;
+/// Requests whose send time is remembered. A response to an older one counts as late.
+const ASKED_KEPT: usize = 16;
 
 /// What is asked next.
 #[derive(Debug)]
@@ -45,6 +50,8 @@ struct Parts {
     print: u64,
     bytes: Vec<u8>,
     arrived: RangeSet,
+    /// When the first fragment arrived, which has the remaining time to live.
+    began: Instant,
 }
 
 #[derive(Debug)]
@@ -59,6 +66,14 @@ pub(super) struct Round {
     pub(super) shown: Seen,
     stage: Stage,
     covered: RangeSet,
+    /// The hashes that a partial round fetches. A full round has none.
+    scope: Option<RangeSet>,
+    /// Fingerprint comparisons that may still be repeated.
+    rechecks: u32,
+    /// How many leaves were covered when the current comparison began, unless it is the first.
+    covered_before: Option<u64>,
+    /// When the latest requests for values were sent, the newest first.
+    asked: VecDeque<Instant>,
     /// By their hashes.
     parts: BTreeMap<u64, Parts>,
     parts_bytes_max: usize,
@@ -72,15 +87,10 @@ pub(super) struct Round {
 
 /// The print of a leaf, or of a group of them, for one round: two that differ and look alike do so once.
 pub(super) fn prints(map: &Map, round: u32, group: Option<u8>) -> Vec<u32> {
-    let print = |at: usize| match group {
-        Some(group) => map.print(usize::from(group) * PRINTS + at),
-        None => {
-            let leaves = at * PRINTS..(at + 1) * PRINTS;
-            leaves.fold(0, |all, leaf| mix(all ^ map.print(leaf)))
-        }
-    };
+    let of_group = |group| map.prints(group).into_iter().fold(0, |all, leaf| mix(all ^ leaf));
+    let prints = group.map_or_else(|| std::array::from_fn(of_group), |at| map.prints(at.into()));
     // Truncation: half of a hash will do.
-    (0..PRINTS).map(|at| mix(print(at) ^ u64::from(round)) as u32).collect()
+    prints.into_iter().map(|print| mix(print ^ u64::from(round)) as u32).collect()
 }
 
 const _: () = assert!(PRINTS * PRINTS == LEAVES);
@@ -95,6 +105,10 @@ impl Round {
             shown: Seen::default(),
             stage: Stage::Seen(None),
             covered: RangeSet::new(),
+            scope: None,
+            rechecks: 0,
+            covered_before: None,
+            asked: VecDeque::new(),
             parts: BTreeMap::new(),
             parts_bytes_max: limit.max(PARTS_BYTES_LEAST),
             asked_at: Instant::ZERO,
@@ -103,6 +117,30 @@ impl Round {
             question: 0,
             has_news: false,
         }
+    }
+
+    /// Fetches only these hashes, whether or not their fingerprints differ.
+    pub(super) fn only(self, scope: RangeSet) -> Self {
+        Self { scope: Some(scope), ..self }
+    }
+
+    /// Compares differing fingerprints again before fetching their leaves.
+    ///
+    /// A write in flight, or a value that expires between the two replicas' computations, makes a
+    /// leaf differ for a moment. Fetching it would transfer all of its unrelated values.
+    pub(super) fn rechecking(self) -> Self {
+        Self { rechecks: RECHECKS_MAX, ..self }
+    }
+
+    /// Whether the fingerprints that differed are compared again.
+    pub(super) const fn is_rechecking(&self) -> bool {
+        matches!(self.stage, Stage::Prints(_)) && self.covered_before.is_some()
+    }
+
+    /// Returns how long ago the request for values that `answers` responds to was sent.
+    pub(super) fn elapsed(&self, answers: Answers, now: Instant) -> Duration {
+        let asked = self.asked.get(self.question.wrapping_sub(answers.question) as usize);
+        asked.map_or(Duration::MAX, |&at| now.saturating_since(at))
     }
 
     /// Whether what the other had seen of these hashes is reflected here already.
@@ -124,7 +162,9 @@ impl Round {
         self.tries += 1;
         self.asked_at = now;
         let (round, life) = (self.number, self.life.unwrap_or_default());
-        if matches!(self.stage, Stage::Prints(groups) if groups == Some(0) || is_empty) {
+        if matches!(self.stage, Stage::Prints(groups) if groups == Some(0) || is_empty)
+            || matches!(self.stage, Stage::Prints(_)) && self.scope.is_some()
+        {
             self.stage = Stage::Values;
         }
         match &self.stage {
@@ -133,11 +173,19 @@ impl Round {
                 Ok(Says::AskPrints { round, life, groups: groups.unwrap_or_default() })
             }
             Stage::Values => {
-                let hashes: Vec<_> = self.covered.gaps(0, u64::MAX).take(HASHES_MAX).collect();
+                let hashes: Vec<_> = match &self.scope {
+                    None => self.covered.gaps(0, u64::MAX).take(HASHES_MAX).collect(),
+                    Some(scope) => {
+                        let gaps = scope.iter().flat_map(|(lo, hi)| self.covered.gaps(lo, hi));
+                        gaps.take(HASHES_MAX).collect()
+                    }
+                };
                 if hashes.is_empty() {
                     return Err(true);
                 }
                 (self.question, self.has_news) = (self.question + 1, false);
+                self.asked.truncate(ASKED_KEPT - 1);
+                self.asked.push_front(now);
                 let (question, small) = (self.question, self.tries > 1);
                 let parts = self.parts.get(&hashes[0].0);
                 let missing = parts.and_then(|parts| parts.arrived.gaps(0, u64::MAX).next());
@@ -201,7 +249,26 @@ impl Round {
             }
         }
         self.tries = 0;
-        group.is_none() || *left == 0
+        let is_complete = *left == 0;
+        if is_complete && group.is_some() {
+            self.recheck();
+        }
+        group.is_none() || is_complete
+    }
+
+    /// Starts another comparison of the leaves that differ, while that reduces their number.
+    fn recheck(&mut self) {
+        let covered =
+            self.covered.iter().map(|(lo, hi)| (leaf_of(hi) - leaf_of(lo) + 1) as u64).sum();
+        if self.rechecks == 0 || self.covered_before.replace(covered) == Some(covered) {
+            self.covered_before = None;
+            return;
+        }
+        self.rechecks -= 1;
+        let group_of = |hash| leaf_of(hash) / PRINTS;
+        let differing =
+            self.covered.gaps(0, u64::MAX).flat_map(|(lo, hi)| group_of(lo)..=group_of(hi));
+        self.stage = Stage::Prints(Some(differing.fold(0, |groups, group| groups | 1 << group)));
     }
 
     /// Whether the other's values can be taken: only when all that it had seen is known.
@@ -236,7 +303,7 @@ impl Round {
         let is_it = |parts: &Parts| (parts.print, parts.bytes.len()) == (print, whole);
         if !self.parts.get(&hash).is_some_and(is_it) {
             let (bytes, arrived) = (vec![0; whole], RangeSet::new());
-            self.parts.insert(hash, Parts { print, bytes, arrived });
+            self.parts.insert(hash, Parts { print, bytes, arrived, began: now });
             let all = |parts: &BTreeMap<u64, Parts>| -> usize {
                 parts.values().map(|parts| parts.bytes.len()).sum()
             };
@@ -246,6 +313,9 @@ impl Round {
         }
         let parts = self.parts.get_mut(&hash)?;
         parts.bytes[offset..end].copy_from_slice(bytes);
+        if offset == 0 {
+            parts.began = now;
+        }
         let before = parts.arrived.count();
         parts.arrived.insert(offset as u64, end as u64 - 1);
         if parts.arrived.count() > before {
@@ -255,7 +325,12 @@ impl Round {
             return None;
         }
         let parts = self.parts.remove(&hash)?;
-        let entries = take_entries(&parts.bytes, now.as_nanos()).ok()?;
+        let mut entries = take_entries(&parts.bytes, parts.began.as_nanos()).ok()?;
+        // The times to live of later entries were computed for later fragments.
+        if let Some((first, rest)) = entries.split_first_mut() {
+            let shares = rest.iter_mut().filter(|entry| is_same_value(entry, first));
+            shares.for_each(|share| share.ends = first.ends);
+        }
         entries.iter().all(|entry| entry.hash == hash).then_some(entries)
     }
 }

@@ -60,6 +60,12 @@ impl Seen {
         all.map(move |(from, to)| (from.max(lo), to.min(hi))).filter(|(from, to)| from <= to)
     }
 
+    /// Returns the first record in a range that was not seen.
+    pub(super) fn first_gap(&self, (origin, lo, hi): RecordRange) -> Option<Dot> {
+        let gap = self.0.get(&origin).map_or(Some((lo, hi)), |seen| seen.gaps(lo, hi).next());
+        gap.map(|(seq, _)| Dot { origin, seq })
+    }
+
     /// What was seen of each life of a peer.
     pub(super) fn of(&self, peer: PeerId) -> impl Iterator<Item = (Origin, &RangeSet)> {
         let [first, last] = [u64::MIN, u64::MAX].map(|boot| Origin { peer, boot: Boot(boot) });

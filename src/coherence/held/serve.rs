@@ -53,10 +53,54 @@ pub(super) fn values(
             sent += values_within(space, of, range, (room, from, most), now, &mut answers);
         }
     }
-    if let Some(Says::Values { answers, .. } | Says::Part { answers, .. }) = answers.last_mut() {
+    mark_last(&mut answers);
+    answers
+}
+
+/// The entries of one hash, as they were when a replica began to fetch them in fragments.
+///
+/// Serving every fragment from the same copy lets the transfer finish, however often the value is
+/// overwritten meanwhile. It is valid for the whole round, because it is newer than the causal
+/// context that the requester fetched.
+#[derive(Debug)]
+pub(super) struct Pinned {
+    round: u32,
+    hash: u64,
+    entries: Vec<Entry>,
+}
+
+/// Like [`values`], but continues a fragmented transfer from the requester's `pinned` copy.
+pub(super) fn pinned_values(
+    (space, pinned): (&Space, &mut Option<Pinned>),
+    (round, question): (u32, u32),
+    (hashes, offset): (&[(u64, u64)], u32),
+    (room, most): (usize, usize),
+    now: u64,
+) -> Vec<Says> {
+    let first = hashes.first().map(|&(lo, _)| lo);
+    *pinned = pinned.take().filter(|copy| (copy.round, Some(copy.hash)) == (round, first));
+    if let (None, Some(hash)) = (&pinned, first) {
+        space.map.walk((hash, hash), now, |_, entries| {
+            // Smaller values arrive whole with one response.
+            let is_large = entries.iter().map(entry_bytes).sum::<usize>() > most;
+            *pinned = is_large.then(|| Pinned { round, hash, entries: entries.to_vec() });
+            false
+        });
+    }
+    let Some(Pinned { hash, entries, .. }) = pinned else {
+        return values(space, (round, question), (hashes, offset), (room, most), now);
+    };
+    let (mut all, answers) = (Vec::new(), Answers { question, is_last: false });
+    let room = room - PART_HEAD_BYTES - space.name.as_str().len();
+    parts((round, answers), (*hash, entries), (room, offset as usize, most), now, &mut all);
+    mark_last(&mut all);
+    all
+}
+
+fn mark_last(all: &mut [Says]) {
+    if let Some(Says::Values { answers, .. } | Says::Part { answers, .. }) = all.last_mut() {
         answers.is_last = true;
     }
-    answers
 }
 
 /// Of one range: packets of at most `room` bytes, until there are `most`. Returns how many there are.

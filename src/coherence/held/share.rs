@@ -11,8 +11,8 @@ use weft_proto::id::{KeyHasher, Origin};
 use weft_proto::rng::mix;
 use weft_proto::wire::value::{RecordRange, ValueChange};
 
-use super::ends;
-use super::map::{Content, Entry, Map, Stamp, after};
+use super::expiry;
+use super::map::{Content, Entry, Map, Stamp};
 use super::seen::{Dot, Seen};
 
 /// The bits of a hash that tell the fields of a key apart. The others are the key's, so its fields lie side by side.
@@ -20,7 +20,7 @@ const FIELD_BITS: u32 = 20;
 /// How long a record may be under way within a mesh and still not change when a value ends.
 pub(super) const UNDER_WAY: Duration = Duration::from_secs(2);
 /// Of a share's name, what follows the field: its writer.
-const WRITER_BYTES: usize = size_of::<u64>();
+pub(super) const WRITER_BYTES: usize = size_of::<u64>();
 
 /// The hash under which a field of a key is held.
 pub(super) fn hash_of(hasher: &KeyHasher, key: u64, field: &[u8]) -> u64 {
@@ -38,6 +38,11 @@ pub(super) const fn hashes_of(key: u64) -> (u64, u64) {
 pub(super) fn field_of(entry: &Entry) -> &[u8] {
     let name = entry.content().share;
     &name[..name.len().saturating_sub(WRITER_BYTES)]
+}
+
+/// Returns whether two entries belong to one value: the same key and, in a map, the same field.
+pub(super) fn is_same_value(one: &Entry, other: &Entry) -> bool {
+    one.key() == other.key() && field_of(one) == field_of(other)
 }
 
 /// Who has written a share.
@@ -89,9 +94,11 @@ pub(super) fn records_of(entries: &[Entry]) -> Vec<RecordRange> {
     ranges
 }
 
-/// Takes in what a record says of shares. `key` is the hash and the bytes of their key, `takes` whether a new share
-/// is taken up, or only replaced ones go; then come the time, and how long the record may have been under way. Returns
-/// the record of the writer's share before.
+/// Applies a record that adds or removes shares, and returns the record of the writer's previous
+/// share.
+///
+/// Unless `takes` is set, the superseded shares are removed but the new one is not added.
+/// `under_way` is the longest time that the record may have been in transit.
 pub(super) fn apply(
     map: &Map,
     hasher: &KeyHasher,
@@ -109,25 +116,29 @@ pub(super) fn apply(
         ValueChange::Remove { field: None, replaced } => (hashes_of(hash), replaced),
         _ => return None,
     };
-    let ends_of = || map.all(hashes, key, now).iter().map(|entry| entry.ends).max();
-    let there =
-        if let ValueChange::Share { keeps_time: true, .. } = change { ends_of() } else { None };
-    if replaced.ranges().next().is_some() {
-        let mut gone = Seen::default();
-        replaced.ranges().for_each(|range| gone.insert(range));
-        map.take(hashes, key, |dot| gone.contains(dot));
-    }
-    let ValueChange::Share { lives_ms, tags, writer, field, value, .. } = change else {
+    let mut superseded = Seen::default();
+    replaced.ranges().for_each(|range| superseded.insert(range));
+    let (ValueChange::Share { lives_ms, tags, keeps_time, writer, field, value, .. }, true) =
+        (change, takes)
+    else {
+        map.take(hashes, key, |entry| superseded.contains(entry.dot()));
         return None;
     };
     let share = [field, &writer.to_be_bytes()].concat();
     let content = Content { key, share: &share, tags: tags.as_bytes(), value };
-    // Only the time that it was under way is taken off: what is there may not be all that the writer had seen.
-    let ends = ends(now, lives_ms);
-    let ends =
-        there.filter(|&there| there < ends && ends <= after(there, under_way)).unwrap_or(ends);
-    let entry = Entry::new(hashes.0, stamp, seq, content, ends);
-    takes.then(|| map.put(entry).ok()).flatten().flatten()
+    let new = Entry::new(hashes.0, stamp, seq, content, expiry::deadline(now, lives_ms));
+    map.edit(hashes.0, |bucket| {
+        let shares: Vec<&Entry> = bucket.iter().filter(|one| is_same_value(one, &new)).collect();
+        let ends = expiry::of_merged(&shares, &new, keeps_time.then_some(under_way), now);
+        bucket.retain(|entry| entry.key() != key || !superseded.contains(entry.dot()));
+        let previous = map.put_into(bucket, new.clone()).ok()?;
+        if new.find_in(bucket).is_some() {
+            let is_live = |entry: &Entry| !entry.is_gone && entry.ends > now;
+            let shares = bucket.iter_mut().filter(|one| is_live(one) && is_same_value(one, &new));
+            shares.for_each(|share| share.ends = ends);
+        }
+        previous
+    })
 }
 
 #[cfg(test)]

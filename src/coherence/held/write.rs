@@ -15,9 +15,11 @@ use weft_proto::wire::value::{
     RecordRanges, Tags, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX, ValueChange, ValueRecord,
 };
 
+use super::capacity::admit;
 use super::change::{Change, Changed, Expected};
 use super::error::ReplicatedError;
-use super::map::{Content, Entry, LEAVES, Map, NEVER, Stamp, gone_until, tags_of};
+use super::expiry;
+use super::map::{Content, Entry, Map, NEVER, Stamp, gone_until, tags_of};
 use super::share::{self, Own, hash_of, hashes_of, records_of};
 use super::snapshot::Noted;
 use super::space::{Opened, Space, Standing};
@@ -83,13 +85,14 @@ impl Place {
     }
 
     /// Publishes a write, held under `hash`, and waits until it shows here. Returns whether it happened: false if
-    /// there was something else than was expected.
+    /// there was something else than was expected. `expects` also says whether the write keeps the
+    /// deadline of the expected value.
     async fn write(
         &self,
         hash: u64,
         key: &[u8],
         change: ValueChange<'_>,
-        (expects, copies): (Option<Expected>, (usize, Duration)),
+        (expects, copies): ((Option<Expected>, bool), (usize, Duration)),
     ) -> Result<bool, ReplicatedError> {
         let (space, publisher) = (self.space(), &self.publisher);
         let (field, value) = match change {
@@ -102,7 +105,7 @@ impl Place {
         if len > max {
             return Err(ReplicatedError::KeyLength { len, max });
         }
-        let Some(mut text) = (ValueRecord { version: 1, key, of: None, change }).text() else {
+        let Some(text) = (ValueRecord { version: 1, key, of: None, change }).text() else {
             return Err(ReplicatedError::TooLong {
                 len: key.len() + value.len(),
                 max: VALUE_BYTES_MAX,
@@ -125,7 +128,7 @@ impl Place {
             if copies.0 > 0 {
                 return Err(ReplicatedError::TooFewHolders { wanted: copies.0, holders: 0 });
             }
-            let changed = alone(space, publisher.hasher(), &mut text, expects, self.now());
+            let changed = alone(space, publisher.hasher(), (hash, &text), expects, self.now());
             let (clears, keys) = (change == ValueChange::Clear, [publisher.hash(key).0]);
             self.forget(if clears { Invalidation::ALL } else { Invalidation::Keys(&keys) });
             changed
@@ -219,6 +222,8 @@ pub struct ReplicatedWrite<'a> {
     place: &'a Place,
     key: Box<[u8]>,
     lives: Option<Duration>,
+    /// Whether `lives` is what remains of the current value's time to live.
+    keeps_deadline: bool,
     tags: Vec<Box<[u8]>>,
     copies: (usize, Duration),
     what: Result<What<'a>, ReplicatedError>,
@@ -232,14 +237,15 @@ impl<'a> ReplicatedWrite<'a> {
         what: Result<What<'a>, ReplicatedError>,
     ) -> Self {
         let (key, copies) = (key.into(), (0, COPIES_PATIENCE));
-        Self { place, key, lives: None, tags: Vec::new(), copies, what, expects: None }
+        let (lives, keeps_deadline) = (None, false);
+        Self { place, key, lives, keeps_deadline, tags: Vec::new(), copies, what, expects: None }
     }
 
     /// Sets the time to live, in whole milliseconds up to 49 days.
     ///
     /// By default a value does not expire, and a merged write keeps the expiry of the current
-    /// value. The remaining duration is sent instead of a deadline, so clock offsets between peers
-    /// do not affect it. Each replica counts from the moment it receives the value.
+    /// value. With a time to live, a merged write sets the deadline of the whole value. The value
+    /// has the same deadline on every replica, regardless of their wall clocks.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.lives = Some(ttl);
         self
@@ -276,6 +282,7 @@ impl<'a> ReplicatedWrite<'a> {
         let ends = entries.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);
         let left = ends.map(|ends| ends.saturating_sub(self.place.now()));
         self.lives = left.map(Duration::from_nanos);
+        self.keeps_deadline = left.is_some();
         self.tags = tags_of(entries);
         self
     }
@@ -288,19 +295,20 @@ impl<'a> ReplicatedWrite<'a> {
 
     /// Returns whether it happened: false if there was something else than was expected.
     pub(super) async fn run(self) -> Result<bool, ReplicatedError> {
-        let Self { place, key, lives, tags, copies, what, expects } = self;
+        let Self { place, key, lives, keeps_deadline, tags, copies, what, expects } = self;
+        let terms = ((expects, keeps_deadline), copies);
         let (hash, hasher) = (place.publisher.hash(&key).0, place.publisher.hasher());
         let Shares { field, make } = match what? {
             What::Set(value) => {
                 let (lives_ms, tags) = (lives.map_or(Ok(0), millis)?, tags_bytes(&tags)?);
                 let change = ValueChange::Set { lives_ms, tags: own_tags(&tags), value: &value };
-                return place.write(hash, &key, change, (expects, copies)).await;
+                return place.write(hash, &key, change, terms).await;
             }
             What::Delete => {
-                return place.write(hash, &key, ValueChange::Delete, (expects, copies)).await;
+                return place.write(hash, &key, ValueChange::Delete, terms).await;
             }
             What::Clear => {
-                return place.write(hash, &key, ValueChange::Clear, (expects, copies)).await;
+                return place.write(hash, &key, ValueChange::Clear, terms).await;
             }
             What::Shares(shares) => shares,
         };
@@ -319,6 +327,7 @@ impl<'a> ReplicatedWrite<'a> {
             if let Some(value) = &made.value {
                 let expected = expected.take().unwrap_or_else(|| Expected::of(hashes, &there));
                 let (lives_ms, keeps_time, tags) = made.terms(&there, now, (lives, &tags))?;
+                let keeps_time = keeps_time || keeps_deadline;
                 let (writer, field) = (own.writer, field.as_deref().unwrap_or_default());
                 let (tags, replaced) = (own_tags(&tags), RecordRanges::bytes(beside));
                 let replaced = own_ranges(&replaced);
@@ -331,7 +340,8 @@ impl<'a> ReplicatedWrite<'a> {
                     value,
                     replaced,
                 };
-                if !place.write(hashes.0, &key, change, (Some(expected), copies)).await? {
+                let terms = ((Some(expected), keeps_time), copies);
+                if !place.write(hashes.0, &key, change, terms).await? {
                     if expects.is_some() {
                         return Ok(false);
                     }
@@ -342,7 +352,7 @@ impl<'a> ReplicatedWrite<'a> {
                 let replaced = RecordRanges::bytes(some);
                 let (field, replaced) = (field.as_deref(), own_ranges(&replaced));
                 let change = ValueChange::Remove { field, replaced };
-                if !place.write(hashes.0, &key, change, (expected.take(), copies)).await? {
+                if !place.write(hashes.0, &key, change, ((expected.take(), false), copies)).await? {
                     return Ok(false);
                 }
             }
@@ -389,10 +399,10 @@ fn tags_bytes(tags: &[Box<[u8]>]) -> Result<Vec<u8>, PublishError> {
     Ok(Tags::bytes(tags).unwrap_or_default())
 }
 
-/// A time to live as it travels: at least a millisecond.
+/// Returns a time to live in milliseconds, rounded up so that the value never expires early.
 fn millis(ttl: Duration) -> Result<u32, ReplicatedError> {
     let max = Duration::from_millis(u32::MAX.into());
-    u32::try_from(ttl.as_millis())
+    u32::try_from(ttl.as_nanos().div_ceil(1_000_000))
         .map(|millis| millis.max(1))
         .map_err(|_| ReplicatedError::Ttl { ttl, max })
 }
@@ -434,33 +444,30 @@ impl Call for Queueing<'_> {
     }
 }
 
-/// In a mesh of one each write looks through one part in so many for what has expired.
-const ALONE_SWEEPS: usize = 256;
+/// A standalone mesh has no event loop, so each write removes this many expired values or
+/// tombstones. A write causes at most two.
+const EXPIRED_PER_WRITE: usize = 8;
 
-/// A write in a mesh of one, which has no loop.
+/// Applies a write in a standalone mesh.
 fn alone(
     space: &Space,
     hasher: &KeyHasher,
-    text: &mut [u8],
-    expects: Option<Expected>,
+    (held_under, text): (u64, &[u8]),
+    (expects, keeps_deadline): (Option<Expected>, bool),
     now: u64,
 ) -> Changed {
     let mut last = space.alone.lock().unwrap_or_else(PoisonError::into_inner);
-    let (version, text_len) = (*last + 1, text.len());
-    ValueRecord::stamp(text, version);
-    let Some(ValueRecord { key, change, .. }) = ValueRecord::read(text) else {
-        unreachable!("invariant: the caller's own text")
-    };
+    let record = ValueRecord::read(text).expect("invariant: the caller's own text");
+    let ValueRecord { key, change, .. } = record;
     if expects.is_some_and(|expected| !expected.holds(&space.map, key, now)) {
         return Changed::Conflict;
     }
-    if change.adds() && space.map.bytes() + text_len > space.limit {
+    space.map.expire(now, EXPIRED_PER_WRITE, drop);
+    if admit(space, (held_under, &record), (0, now), drop).is_none() {
         return Changed::Full;
     }
+    let version = expiry::mark_version(*last + 1, keeps_deadline);
     *last = version;
-    // Nobody else does it.
-    let leaves = (0..LEAVES).skip(version as usize % ALONE_SWEEPS).step_by(ALONE_SWEEPS);
-    drop(space.map.sweep(leaves, now));
     let stamp = Stamp { version, origin: space.alone_as };
     let hash = hasher.hash(key).0;
     let entry = |tags: Tags<'_>, value, ends| {
@@ -470,7 +477,7 @@ fn alone(
     match change {
         ValueChange::Clear => space.map.clear(version),
         ValueChange::Set { lives_ms, tags, value } => {
-            let _ = space.map.put(entry(tags, value, super::ends(now, lives_ms))); // it is the newest
+            let _ = space.map.put(entry(tags, value, expiry::deadline(now, lives_ms))); // it is the newest
         }
         ValueChange::Delete => {
             let _ = space.map.put(entry(Tags::default(), &[], NEVER).gone(gone_until(now)));

@@ -158,8 +158,13 @@ impl World {
                         self.regions[from].importers[exporter.0].publisher.hasher().clone();
                     let others = self.neighbour(from, &link.others).others;
                     let others = others.iter().map(ToString::to_string).collect();
-                    let mut exports =
-                        Exporter::new(self.regions[to].name.clone(), others, cursor.is_none());
+                    let registry = self.regions[from].importers[exporter.0].registry.clone();
+                    let mut exports = Exporter::new(
+                        registry,
+                        self.regions[to].name.clone(),
+                        others,
+                        cursor.is_none(),
+                    );
                     exports.planted = self.planted;
                     let filter = cursor.into_iter().fold(WatchFilter::all(), WatchFilter::after);
                     let order = Order::new(filter, &hasher);

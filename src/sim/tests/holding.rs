@@ -22,7 +22,7 @@ pub(in crate::sim) fn finish<F: Future>(sim: &mut Sim, at: PeerAt, future: F) ->
     finish_all(sim, [at], future)
 }
 
-fn finish_all<F: Future, const N: usize>(
+pub(super) fn finish_all<F: Future, const N: usize>(
     sim: &mut Sim,
     peers: [PeerAt; N],
     future: F,
@@ -59,7 +59,9 @@ pub(super) fn get(held: &Replicated<Vec<u8>>, key: &str) -> Option<String> {
 }
 
 /// A mesh whose peers all hold a namespace.
-fn holders<const N: usize>(names: [&str; N]) -> (Sim, [PeerAt; N], [Replicated<Vec<u8>>; N]) {
+pub(super) fn holders<const N: usize>(
+    names: [&str; N],
+) -> (Sim, [PeerAt; N], [Replicated<Vec<u8>>; N]) {
     let mut sim = Sim::new(1);
     let peers = names.map(|name| sim.start(name));
     let held = peers.map(|at| sim.replicated(at, "carts", LIMIT));
@@ -409,7 +411,7 @@ fn an_older_write_that_comes_after_what_replaced_it_goes_when_that_comes_again()
 
     let (mut other, [at], [held]) = holders(["z"]);
     let mut apply = |arrival: &Arrival| {
-        let now = other.clock_at(at);
+        let now = other.time_at(at);
         other.processes[at.0].peer.holder.applied(std::slice::from_ref(arrival), now);
         other.run_for(80 * SECOND); // it is no longer kept in mind what is gone
     };
@@ -422,7 +424,7 @@ fn an_older_write_that_comes_after_what_replaced_it_goes_when_that_comes_again()
 
 #[expect(clippy::unwrap_used, reason = "a test")]
 /// A namespace of lists that are folded, at each of these peers.
-fn lists<const N: usize>(sim: &mut Sim, peers: [PeerAt; N]) -> [Replicated<Vec<u8>>; N] {
+pub(super) fn lists<const N: usize>(sim: &mut Sim, peers: [PeerAt; N]) -> [Replicated<Vec<u8>>; N] {
     let append = |old: Vec<u8>, new: Vec<u8>| [old, new].concat();
     let open = |builder: ReplicatedBuilder<_>| builder.fold("append", append).begin().unwrap();
     let held = peers.map(|at| sim.hold(at, "lists", Raw, open));
@@ -432,7 +434,7 @@ fn lists<const N: usize>(sim: &mut Sim, peers: [PeerAt; N]) -> [Replicated<Vec<u
 
 #[expect(clippy::unwrap_used, reason = "a test")]
 /// The bytes of a list, in order.
-fn sorted(held: &Replicated<Vec<u8>>, key: &str) -> Vec<u8> {
+pub(super) fn sorted(held: &Replicated<Vec<u8>>, key: &str) -> Vec<u8> {
     let mut list = held.get(key).unwrap().unwrap_or_default();
     list.sort_unstable();
     list

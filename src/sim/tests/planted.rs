@@ -62,7 +62,7 @@ fn a_write_that_comes_again_long_after_its_deletion_sets_nothing() {
         let mut notes = Vec::new();
         sim.take_notes(&mut notes);
         let (_, set) = notes.iter().find_map(Note::records).unwrap();
-        let now = sim.clock_at(b);
+        let now = sim.time_at(b);
         sim.processes[b.0].peer.holder.applied(slice::from_ref(set), now);
         second.is_empty()
     });

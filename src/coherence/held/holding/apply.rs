@@ -5,100 +5,98 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use weft_proto::event::{Arrival, Flush, FlushReason};
+use weft_proto::event::{Flush, FlushReason};
+use weft_proto::id::Origin;
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
-use weft_proto::wire::batch::Records;
-use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
 
 use super::Holding;
+use super::verify::LATE_AFTER;
 use crate::coherence::held::map::{Content, Entry, NEVER, Stamp, gone_until};
 use crate::coherence::held::seen::Dot;
-use crate::coherence::held::{ends, share};
+use crate::coherence::held::{expiry, share};
+
+/// How a batch of records arrived.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::coherence::held) struct Delivery {
+    pub(in crate::coherence::held) origin: Origin,
+    pub(in crate::coherence::held) is_own: bool,
+    pub(in crate::coherence::held) now: Instant,
+    /// The local wall clock minus the batch's timestamp: its age, if the clocks agree.
+    pub(in crate::coherence::held) age_ms: i64,
+    /// Whether this peer has just repaired a stream or been suspended, so that the age is plausible.
+    pub(in crate::coherence::held) is_catching_up: bool,
+}
 
 impl Holding {
-    /// Takes in a batch of records, own or others'.
+    /// Applies consecutive records of this namespace, beginning with record number `first`.
     pub(in crate::coherence::held) fn apply(
         &mut self,
-        arrival: &Arrival,
-        is_own: bool,
-        now: Instant,
+        delivery: Delivery,
+        first: u64,
+        texts: &[Vec<u8>],
     ) {
-        let takes_values = self.takes_values();
-        let mut seq = arrival.first.0;
-        // Records whose effect is not here.
+        let Delivery { origin, is_own, now, .. } = delivery;
+        let (takes_values, end) = (self.takes_values(), first + texts.len() as u64);
+        // Records whose effect is not in the map.
         let mut unseen = BTreeSet::new();
-        arrival.body.for_each_run(|run| {
-            let first = seq;
-            seq += run.records.len() as u64;
-            if run.kind != RecordKind::Value || run.namespace != self.space.name.as_str() {
-                return;
-            }
-            let Records::Texts(texts) = run.records else { return };
-            for (seq, text) in (first..).zip(&texts) {
-                let Some(record) = ValueRecord::read(text) else { continue };
-                let dot = Dot { origin: arrival.origin, seq };
-                match record.change {
-                    // What it says is that of the last one. Of its own text this peer has all.
-                    ValueChange::Piece { place: (at, of), .. }
-                        if takes_values && (at + 1 < of || !self.seen.contains(dot)) =>
-                    {
-                        if at + 1 == of {
-                            unseen.insert(seq);
-                        }
-                        if !is_own {
-                            self.apply_piece(dot, &record, &mut unseen, now);
-                        }
-                    }
-                    ValueChange::Cut if takes_values && !self.seen.contains(dot) => {
+        for (seq, text) in (first..).zip(texts) {
+            let Some(record) = ValueRecord::read(text) else { continue };
+            let dot = Dot { origin, seq };
+            match record.change {
+                // A fragmented write has the number of its last fragment.
+                ValueChange::Piece { place: (at, of), .. }
+                    if takes_values && (at + 1 < of || !self.seen.contains(dot)) =>
+                {
+                    if at + 1 == of {
                         unseen.insert(seq);
-                        self.compare_with_all(now);
                     }
-                    _ if takes_values || !record.change.adds() => {
-                        unseen.extend((!self.apply_one(dot, &record, now)).then_some(seq));
+                    if !is_own {
+                        self.apply_piece(dot, &record, delivery);
                     }
-                    _ => {}
                 }
+                ValueChange::Cut if takes_values && !self.seen.contains(dot) => {
+                    unseen.insert(seq);
+                    self.compare_with_all(now);
+                }
+                _ if takes_values || !record.change.adds() => {
+                    if !self.apply_one(dot, &record, delivery) {
+                        unseen.insert(seq);
+                    }
+                }
+                _ => {}
             }
-        });
+        }
         if takes_values {
-            let mut from = arrival.first.0;
-            for gap in unseen.into_iter().chain([seq]) {
+            let mut from = first;
+            for gap in unseen.into_iter().chain([end]) {
                 if from < gap {
-                    self.seen.insert((arrival.origin, from, gap - 1));
+                    self.seen.insert((origin, from, gap - 1));
                 }
                 from = gap + 1;
             }
         }
-        if self.is_owed(arrival.origin) {
+        self.cursors.advance((origin, first, end - 1));
+        if self.is_owed(origin) {
             self.look_at = now;
         }
     }
 
-    /// Takes in a piece of a long text, and with the last one that arrives what it says.
-    fn apply_piece(
-        &mut self,
-        dot: Dot,
-        record: &ValueRecord<'_>,
-        unseen: &mut BTreeSet<u64>,
-        now: Instant,
-    ) {
+    /// Stores a fragment, and applies the write once all of its fragments have arrived.
+    fn apply_piece(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) {
         let (text, is_full) = self.pieces.add((dot.origin, dot.seq), &record.change);
         if is_full {
-            self.compare_with_all(now);
+            self.compare_with_all(delivery.now);
         }
         if let Some((last, text)) = text {
-            self.apply_text(Dot { seq: last, ..dot }, &text, now);
-            if self.seen.contains(Dot { seq: last, ..dot }) {
-                unseen.remove(&last);
-            }
+            self.apply_text(Dot { seq: last, ..dot }, &text, delivery);
         }
     }
 
-    /// Takes in a text that was too long for one record, as that of the last of them.
-    pub(in crate::coherence::held) fn apply_text(&mut self, dot: Dot, text: &[u8], now: Instant) {
-        if ValueRecord::read(text).is_none_or(|record| self.apply_one(dot, &record, now)) {
+    /// Applies a reassembled write, whose last fragment is `dot`.
+    pub(in crate::coherence::held) fn apply_text(&mut self, dot: Dot, text: &[u8], how: Delivery) {
+        if ValueRecord::read(text).is_none_or(|record| self.apply_one(dot, &record, how)) {
             self.seen.note(dot);
         }
     }
@@ -110,22 +108,81 @@ impl Holding {
         self.look_at = now;
     }
 
-    /// Applies a record on behalf of its original writer. Returns whether it counts as seen.
-    fn apply_one(&mut self, dot: Dot, record: &ValueRecord<'_>, now: Instant) -> bool {
-        let Some(range) = record.of else { return self.apply_said(dot, record, now) };
-        let (origin, _, seq) = range;
-        let counts_as_seen = self.apply_said(Dot { origin, seq }, record, now);
-        // What that peer wrote may have come further elsewhere.
-        self.met_restored = true;
-        if counts_as_seen && self.takes_values() {
-            self.seen.insert(range);
+    /// Applies a record under the identity of its original writer. Returns `false` if its effect is
+    /// left to anti-entropy.
+    fn apply_one(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
+        let dot = record.of.map_or(dot, |(origin, _, seq)| Dot { origin, seq });
+        if !self.check_deadline(dot, record, delivery) {
+            return false;
         }
-        counts_as_seen
+        let is_seen = self.apply_said(dot, record, delivery.now);
+        if let Some(range) = record.of {
+            // What that peer wrote may have come further elsewhere.
+            self.met_restored = true;
+            if is_seen && self.takes_values() {
+                self.seen.insert(range);
+            }
+        }
+        is_seen
+    }
+
+    /// Schedules the verification of a late record's deadline. Returns `false` if the record must
+    /// not be applied, because its value may have expired already.
+    fn check_deadline(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
+        let Delivery { origin, now, age_ms, .. } = delivery;
+        let (lives_ms, field) = match record.change {
+            ValueChange::Set { lives_ms, .. } => (lives_ms, None),
+            ValueChange::Share { lives_ms, field, .. } => (lives_ms, Some(field)),
+            _ => return true,
+        };
+        #[cfg(feature = "planted")]
+        if self.planted.deadlines_unverified {
+            return true;
+        }
+        if lives_ms == 0 || delivery.is_own {
+            return true;
+        }
+        if u128::from(age_ms.unsigned_abs()) > LATE_AFTER.as_millis() {
+            self.unverified.suspect(origin, now);
+        }
+        if !self.unverified.is_suspect(origin, now) || self.seen.contains(dot) {
+            return true;
+        }
+        let key_hash = self.hasher.hash(record.key).0;
+        let hash = field.map_or(key_hash, |field| share::hash_of(&self.hasher, key_hash, field));
+        self.unverified.add(origin, hash, expiry::deadline(now.as_nanos(), lives_ms));
+        self.look_at = self.unverified.next_at().map_or(self.look_at, |at| at.min(self.look_at));
+        if !self.space.is_whole() {
+            // The copy from another replica brings the value with its real deadline.
+            return false;
+        }
+        // The write may have extended other writers' shares, which only anti-entropy can restore.
+        let has_expired_here = |field| {
+            let bucket = self.space.map.bucket(hash);
+            let is_share = |one: &&Entry| one.key() == record.key && share::field_of(one) == field;
+            let mut shares = bucket.iter().filter(is_share).peekable();
+            shares.peek().is_some() && shares.all(|one| one.is_gone || one.ends <= now.as_nanos())
+        };
+        let may_have_expired = age_ms >= i64::from(lives_ms) || field.is_some_and(has_expired_here);
+        if !(delivery.is_catching_up && may_have_expired) {
+            return true;
+        }
+        if field.is_none() {
+            let stamp = Stamp { version: record.version, origin: dot.origin };
+            let older = self.space.map.bucket(hash);
+            let is_older = |one: &Entry| !one.is_gone && one.stamp < stamp;
+            let older = older.iter().filter(|one| one.key() == record.key && is_older(one));
+            older.for_each(|one| self.seen.note(one.dot()));
+            self.space.map.take((hash, hash), record.key, is_older);
+        }
+        self.greatest = self.greatest.max(record.version);
+        self.compare_with_all(now);
+        false
     }
 
     /// Where nobody whole is known, what sets a value may be from before the last holder ended: others have it in
     /// their logs still, perhaps without what came after it. If somebody is whole after all, it is taken from there.
-    fn takes_values(&self) -> bool {
+    pub(super) fn takes_values(&self) -> bool {
         self.met_whole || self.space.is_whole()
     }
 
@@ -166,7 +223,7 @@ impl Holding {
                 return true;
             }
             ValueChange::Set { lives_ms, tags, value } if !is_seen => {
-                entry(tags, value, ends(now, lives_ms))
+                entry(tags, value, expiry::deadline(now, lives_ms))
             }
             ValueChange::Piece { .. } | ValueChange::Cut => return true,
             // A value that was seen before is here, or something came after it. What is older goes in any case: it
@@ -223,8 +280,8 @@ impl Holding {
 
     /// Looks which earlier lives of this peer are over, so that it goes on with their shares. Everybody had all
     /// records of a stream when the mesh forgot it; here they must be reflected too. The newest life that is not over
-    /// may have taken the place of those before it.
-    pub(super) fn look_for_earlier_lives(&self, node: &Node) {
+    /// may have taken the place of those before it. Returns `false` while one is not over.
+    pub(super) fn look_for_earlier_lives(&self, node: &Node) -> bool {
         let (own, cluster) = (node.origin(), &node.config().cluster);
         // Another region may have a peer of this name, and records of an earlier life that nobody here has.
         let is_region = cluster.common() != cluster.as_str();
@@ -246,8 +303,9 @@ impl Holding {
                 None => !self.met_restored && !is_region,
             };
             let from = numbers.iter().last().filter(|_| is_known && node.joined());
-            let Some((from, _)) = from.filter(|_| !node.tracks(life)) else { return };
+            let Some((from, _)) = from.filter(|_| !node.tracks(life)) else { return false };
             shares.before.insert(life, from);
         }
+        true
     }
 }

@@ -74,6 +74,30 @@ async fn values_that_the_mesh_holds_are_the_same_in_all_regions_also_after_a_lon
     assert!(all.contains(&(b"eu 4".to_vec(), "us".to_owned())));
 }
 
+#[tokio::test]
+async fn value_that_crosses_late_keeps_its_deadline() {
+    const TTL: Duration = Duration::from_secs(600);
+    const WAITED: Duration = Duration::from_secs(3);
+    let (eu, us) = (region("eu").await, region("us").await);
+    let (here, there) = tokio::join!(carts(&eu), carts(&us));
+    let gate = carries(&us.meshes[0], "eu").listen(ANY_PORT).start().await.expect("it starts");
+    let addr = gate.addr().expect("it listens").to_string();
+    let _other = carries(&eu.meshes[0], "us").dial("us", &addr).start().await.expect("it starts");
+    here[1].set("first", &String::new()).await.expect("there is room");
+    same(&[&here, &there]).await;
+    let regions = us.meshes[2].regions().await.expect("it opens");
+    regions.pause("eu", true).await.expect("the gateways are told");
+    eventually("the import is paused", || !gate.status().regions[0].imports).await;
+
+    let left = |carts: &Replicated<String>| carts.meta("ann").expect("it is open")?.ends_in;
+    here[1].set("ann", &String::new()).ttl(TTL).await.expect("there is room");
+    let has_aged = |carts| left(carts).is_some_and(|left| left < TTL - WAITED);
+    eventually("the value has aged", || here.iter().all(has_aged)).await;
+    regions.pause("eu", false).await.expect("the gateways are told");
+    eventually("it has crossed", || left(&there[1]).is_some()).await;
+    assert!(has_aged(&there[1]), "{:?} are left", left(&there[1]));
+}
+
 /// Bytes that nothing makes shorter.
 pub(super) fn noise(seed: usize, len: usize) -> Vec<u8> {
     let mut word = seed as u64 + 1;
