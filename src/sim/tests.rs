@@ -1,8 +1,10 @@
 //! Fixed seeds hold and replay. `weft-sim plants` shows that bugs on purpose are found.
 
 mod backpressure;
+mod deadlines;
 pub(super) mod holding;
 mod planted;
+mod replicas;
 mod scenarios;
 mod snapshots;
 mod watching;

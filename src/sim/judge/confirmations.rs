@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_proto::id::{Origin, Seq};
 use weft_proto::range_set::RangeSet;
 
 use super::{Judge, Known};
@@ -16,6 +17,22 @@ use crate::sim::world::Sim;
 const TRAVEL_LEAST: Duration = Duration::from_micros(100);
 
 impl Judge {
+    /// Checks that a wait was for a record that exists, and that it covered everything up to `head`,
+    /// the publisher's latest record when the wait began.
+    pub(in crate::sim) fn awaited(
+        &mut self,
+        sim: &Sim,
+        at: PeerAt,
+        acks: &Acks,
+        (origin, head): (Origin, Seq),
+    ) {
+        let issued = self.streams.get(&origin).map_or(0, |writes| writes.len() as u64);
+        if origin.boot.0 == acks.boot && !(head.0..=issued).contains(&acks.seq) {
+            let (seq, head) = (acks.seq, head.0);
+            self.find(sim, &format!("{at:?} waited for record {seq}, outside {head}..={issued}"));
+        }
+    }
+
     /// Somebody was told who has applied a record: as many peers as it wanted, in as many zones, and each
     /// of them has, or has dropped what it touched. A peer that took another name since is not asked after.
     /// Where `only` the peers in one zone were told, nobody else counts.

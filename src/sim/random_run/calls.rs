@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use weft_proto::id::{Origin, Seq};
+
 use super::items::Item;
 use super::{Run, ZONES};
 use crate::coherence::{
@@ -85,7 +87,13 @@ impl Reading {
 
 pub(super) enum Does {
     /// Waits until others have applied what was just published.
-    Ack { wanted: Wanted, only: Option<&'static str>, answer: Answer<Acks, AckError> },
+    /// `head` is the publisher's latest record at the time of the call.
+    Ack {
+        wanted: Wanted,
+        only: Option<&'static str>,
+        head: (Origin, Seq),
+        answer: Answer<Acks, AckError>,
+    },
     /// Writes a value that the mesh holds.
     Hold { answer: Answer<(), ReplicatedError> },
     /// Asks for a token of a write that was just published.
@@ -127,6 +135,11 @@ impl Run {
         self.call(Call { at, does: Does::Issue { key, least, answer } });
     }
 
+    fn head_of(&self, at: PeerAt) -> (Origin, Seq) {
+        let node = self.sim.node(at);
+        (node.origin(), node.applied_of(node.origin()))
+    }
+
     fn draw_wanted(&mut self) -> (Wanted, Duration) {
         let peers = 1 + self.draw.below(3);
         let peers = self.draw.chance(0.5).then_some(peers);
@@ -140,7 +153,12 @@ impl Run {
         let answer = self.sim.acked(at, peers).zones(zones).timeout(timeout).into_future();
         self.call(Call {
             at,
-            does: Does::Ack { wanted: (Some(peers), zones), only: None, answer },
+            does: Does::Ack {
+                wanted: (Some(peers), zones),
+                only: None,
+                head: self.head_of(at),
+                answer,
+            },
         });
     }
 
@@ -162,7 +180,10 @@ impl Run {
             };
             acked.zones(wanted.1).timeout(timeout).await
         });
-        self.call(Call { at, does: Does::Ack { wanted, only: None, answer } });
+        self.call(Call {
+            at,
+            does: Does::Ack { wanted, only: None, head: self.head_of(at), answer },
+        });
         let is_published = self.sim.queue(at).len() > queued;
         if is_published {
             self.judge.published(&self.sim, at, key, version);
@@ -192,7 +213,10 @@ impl Run {
             dropped.acked(1).timeout(timeout).await
         });
         let only = Some(zone);
-        self.call(Call { at, does: Does::Ack { wanted: (Some(1), 0), only, answer } });
+        self.call(Call {
+            at,
+            does: Does::Ack { wanted: (Some(1), 0), only, head: self.head_of(at), answer },
+        });
         if self.sim.queue(at).len() > queued {
             let version = self.judge.read_source(key);
             let says = Says { zone: only, ..Says::default() };
@@ -302,19 +326,24 @@ impl Run {
         // A dead process waits for nothing.
         let is_done = !self.sim.is_alive(at)
             || match &mut call.does {
-                Does::Ack { wanted, only, answer } => match answer.as_mut().poll(&mut context) {
-                    Poll::Pending => false,
-                    Poll::Ready(answer) => {
-                        match answer {
-                            Ok(acks) => self.judge.acked(&self.sim, at, &acks, *wanted, *only),
-                            Err(AckError::Unconfirmed { acks, .. }) => {
-                                self.judge.acked(&self.sim, at, &acks, (None, 0), *only);
+                Does::Ack { wanted, only, head, answer } => {
+                    match answer.as_mut().poll(&mut context) {
+                        Poll::Pending => false,
+                        Poll::Ready(answer) => {
+                            if let Ok(acks) | Err(AckError::Unconfirmed { acks, .. }) = &answer {
+                                self.judge.awaited(&self.sim, at, acks, *head);
                             }
-                            Err(_) => {}
+                            match answer {
+                                Ok(acks) => self.judge.acked(&self.sim, at, &acks, *wanted, *only),
+                                Err(AckError::Unconfirmed { acks, .. }) => {
+                                    self.judge.acked(&self.sim, at, &acks, (None, 0), *only);
+                                }
+                                Err(_) => {}
+                            }
+                            true
                         }
-                        true
                     }
-                },
+                }
                 Does::Answer { key, answer } => {
                     // Another peer's application has asked for it.
                     self.asked_at.insert((at, *key), self.sim.clock_at(at));

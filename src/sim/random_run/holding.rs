@@ -86,6 +86,7 @@ impl Run {
             self.held[at.0] = Some(self.sim.replicated(at, NAMESPACE, LIMIT));
             self.judge.held.opened(at);
             self.open_shared(at);
+            self.open_expiring(at);
         }
     }
 
@@ -100,6 +101,7 @@ impl Run {
             self.at(when, Act::Hold);
         }
         self.plan_shared(end);
+        self.plan_expiring(end);
         for _ in 0..OPENS {
             let when = now + Duration::from_nanos(self.draw.within(0..nanos(end - now)));
             let at = *self.draw.pick(&self.live());

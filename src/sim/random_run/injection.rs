@@ -15,6 +15,9 @@ use crate::sim::options::PeerAt;
 const LEFT_AT_LEAST: usize = 3;
 /// Calendars are wrong by up to this.
 const SKEW: std::ops::Range<Duration> = Duration::from_micros(50)..Duration::from_secs(3_600);
+/// How far ahead the wall clock of one peer may be in addition.
+const DAYS_AHEAD: std::ops::Range<Duration> =
+    Duration::from_secs(86_400)..Duration::from_secs(864_000);
 /// Parts per million by which a clock runs fast or slow: twice what a bad crystal does.
 const DRIFT_PPM: u64 = 400;
 /// And while a time service slews it.
@@ -186,6 +189,10 @@ impl Run {
             let most = if draw.chance(0.3) { SLEW_PPM } else { DRIFT_PPM };
             let ppm = i64::try_from(draw.within(0..2 * most)).unwrap_or(0);
             self.sim.drift(at, ppm - most as i64);
+        }
+        if draw.chance(0.5) {
+            let at = *draw.pick(&self.live());
+            self.sim.set_calendar_wrong(at, draw.time(DAYS_AHEAD), false);
         }
     }
 

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     fn run() -> Run {
-        Run::new(Plan { keys: 256, ..Plan::new(1) })
+        Run::with(Plan { keys: 256, ..Plan::new(1) }, Default::default())
     }
 
     #[test]
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn no_item_changes_a_cache_that_asks_others() {
-        let run = Run::new(Plan { loads_once: true, ..Plan::new(1) });
+        let run = Run::with(Plan { loads_once: true, ..Plan::new(1) }, Default::default());
         drop(run.unruly_item(PeerAt(0), 2));
         assert_eq!(run.sim.cache::<Item>(PeerAt(0), NAMESPACE).stats().fills, 0);
     }

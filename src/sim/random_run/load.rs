@@ -85,6 +85,8 @@ pub(super) enum Act {
     Hold,
     /// Somebody writes a value that others write too.
     Share,
+    /// An application writes or updates a replicated value that expires.
+    Expire,
     /// A peer begins to hold them.
     Open(PeerAt),
     /// A cache is saved for the next process.
@@ -182,6 +184,7 @@ impl Run {
             Act::Tend(lease) => self.tend(lease),
             Act::Hold => self.write_held(),
             Act::Share => self.write_shared(),
+            Act::Expire => self.write_expiring(),
             Act::Open(at) => self.open_held(at),
             Act::Save(name) => self.save(name),
         }

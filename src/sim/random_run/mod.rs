@@ -14,6 +14,7 @@
 //! | `items` | Cached values that expire, or misbehave when dropped |
 //! | `leases` | Lease renewal and attached entries |
 //! | `holding` | Replicated namespaces |
+//! | `deadlines` | Replicated values that expire |
 //! | `sharing` | Merged (CRDT) values |
 //! | `calls` | Consistency tokens and the reads that wait for them |
 //! | `injection` | Applies faults to the network and the peers |
@@ -23,6 +24,7 @@
 //! | `final_checks` | Healing and the directed checks at the end |
 
 mod calls;
+mod deadlines;
 mod final_checks;
 mod groups;
 mod holding;
@@ -48,6 +50,7 @@ use weft_proto::rng::Rng;
 use weft_proto::time::Instant;
 
 use self::calls::{Call, HeldToken, Woken};
+use self::deadlines::Expiring;
 use self::items::{ASIDE, Contents, Item};
 use self::load::{Act, Pending};
 use self::once::{Once, Readings};
@@ -102,6 +105,7 @@ struct Run {
     readings: Arc<Readings>,
     held: Vec<Option<Replicated<Vec<u8>>>>,
     shared: Vec<Option<Shared>>,
+    expiring: Expiring,
     /// When each process was last asked for a key, by its own clock.
     asked_at: BTreeMap<(PeerAt, u32), Instant>,
     pending: Vec<Option<Pending>>,
@@ -135,7 +139,17 @@ fn peer_name(place: usize) -> String {
 /// Executes `plan` and returns its outcome.
 #[must_use]
 pub fn run(plan: Plan) -> Outcome {
-    let mut run = Run::new(plan);
+    run_with(plan, Expiring::default())
+}
+
+/// Like [`run`], on replicas that never verify the deadline of a late record.
+#[cfg(test)]
+pub(super) fn run_with_unverified_deadlines(plan: Plan) -> Outcome {
+    run_with(plan, Expiring::with_injected_bug())
+}
+
+fn run_with(plan: Plan, expiring: Expiring) -> Outcome {
+    let mut run = Run::with(plan, expiring);
     if run.meet() {
         run.begin_to_watch();
         run.load_and_faults();
@@ -144,6 +158,7 @@ pub fn run(plan: Plan) -> Outcome {
         run.end_watching();
         run.check_held();
         run.check_shared();
+        run.check_deadlines();
         run.look_for_needless_flushes();
     }
     run.sim.check_invariants();
@@ -167,7 +182,7 @@ pub fn run(plan: Plan) -> Outcome {
 }
 
 impl Run {
-    fn new(plan: Plan) -> Self {
+    fn with(plan: Plan, expiring: Expiring) -> Self {
         let mut draw = Draw::new(plan.seed);
         let mut sim = Sim::new(draw.bits());
         sim.watch();
@@ -193,6 +208,7 @@ impl Run {
             readings: Arc::default(),
             held: Vec::new(),
             shared: Vec::new(),
+            expiring,
             asked_at: BTreeMap::new(),
             pending: Vec::new(),
             free: Vec::new(),
@@ -306,6 +322,7 @@ impl Run {
         let mut met = Vec::new();
         for note in &self.notes {
             self.judge.note(&self.sim, note);
+            self.expiring.note(self.sim.now(), note);
             if let Note::Member(at, MemberEvent::Up(_)) = note {
                 met.push(*at);
             }
@@ -353,7 +370,10 @@ impl Run {
         }
         self.play(end);
         let goes_on = |act: &Act| {
-            !matches!(act, Act::Begin(_) | Act::End(_) | Act::Tend(_) | Act::Hold | Act::Share)
+            !matches!(
+                act,
+                Act::Begin(_) | Act::End(_) | Act::Tend(_) | Act::Hold | Act::Share | Act::Expire
+            )
         };
         self.agenda.retain(|Reverse((_, _, act))| goes_on(act));
     }

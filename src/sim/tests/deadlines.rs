@@ -1,0 +1,137 @@
+//! A replicated value has one deadline, the same on every replica.
+
+use std::time::Duration;
+
+use super::holding::{finish, get, holders, lists, set, sorted, write};
+use crate::coherence::Replicated;
+use crate::sim::Sim;
+use crate::sim::faults::FaultKind;
+use crate::sim::random_run::{self, Plan};
+
+const SECOND: Duration = Duration::from_secs(1);
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Asserts that the key expires at `ends` on every replica, within a tenth of a second.
+#[track_caller]
+fn assert_deadline(sim: &Sim, replicas: &[Replicated<Vec<u8>>], key: &str, ends: Duration) {
+    for replica in replicas {
+        let left = replica.meta(key).ok().flatten().and_then(|meta| meta.ends_in);
+        let found = sim.now() + left.expect("the value has a deadline");
+        assert!(found.abs_diff(ends) < SECOND / 10, "{key} ends at {found:?}, not {ends:?}");
+    }
+}
+
+#[test]
+fn deadline_is_kept_by_replicas_that_join_later() {
+    let (mut sim, peers, replicas) = holders(["a", "b"]);
+    let ends = sim.now() + 20 * SECOND;
+    write(&mut sim, peers[0], replicas[0].set("ann", &vec![1]).ttl(20 * SECOND)).unwrap();
+    sim.run_for(14 * SECOND);
+    let joiners: Vec<_> = (0..12).map(|number| sim.start(&format!("late-{number}"))).collect();
+    let late: Vec<_> = joiners.iter().map(|&at| sim.replicated(at, "carts", 64 << 20)).collect();
+    sim.run_for(5 * SECOND);
+    assert_deadline(&sim, &late, "ann", ends);
+}
+
+#[test]
+fn deadline_is_kept_across_a_partition_or_pause_with_any_wall_clock() {
+    let skews = [Duration::ZERO, 3 * SECOND, 2 * DAY];
+    let cases = skews.into_iter().flat_map(|skew| [(skew, false), (skew, true)]);
+    for ((skew, is_behind), is_paused) in cases.flat_map(|case| [(case, false), (case, true)]) {
+        let (mut sim, peers, replicas) = holders(["a", "b", "c"]);
+        sim.set_calendar_wrong(peers[0], skew, is_behind);
+        sim.pause(peers[2], is_paused);
+        sim.split(&[0, 1], &[2], !is_paused);
+        let began = sim.now();
+        for key in 0..8 {
+            sim.run_to(began + key * SECOND);
+            let value = replicas[0].set(key.to_string(), &vec![1]).ttl(60 * SECOND);
+            write(&mut sim, peers[0], value).unwrap();
+        }
+        sim.run_for(SECOND);
+        sim.pause(peers[2], false);
+        sim.mend();
+        sim.run_for(25 * SECOND);
+        for key in 0..8 {
+            assert_deadline(&sim, &replicas, &key.to_string(), began + (60 + key) * SECOND);
+        }
+    }
+}
+
+#[test]
+fn value_that_expired_during_a_partition_never_appears() {
+    let (mut sim, peers, replicas) = holders(["a", "b", "c"]);
+    set(&mut sim, peers[0], &replicas[0], "ann", "old");
+    sim.run_for(SECOND);
+    sim.split(&[0, 1], &[2], true);
+    write(&mut sim, peers[0], replicas[0].set("ann", &b"new".to_vec()).ttl(SECOND)).unwrap();
+    sim.run_for(4 * SECOND);
+    sim.mend();
+    let end = sim.now() + 20 * SECOND;
+    while sim.now() < end {
+        sim.step();
+        assert_ne!(get(&replicas[2], "ann").as_deref(), Some("new"));
+    }
+    assert_eq!(get(&replicas[2], "ann"), None);
+}
+
+#[test]
+fn updates_do_not_move_the_deadline() {
+    let (mut sim, peers, plain) = holders(["a", "b"]);
+    let merged = lists(&mut sim, peers);
+    sim.links_mut().delay = Duration::from_micros(4_700);
+    let ends = sim.now() + 60 * SECOND;
+    for replicas in [&plain, &merged] {
+        write(&mut sim, peers[0], replicas[0].set("ann", &vec![]).ttl(60 * SECOND)).unwrap();
+    }
+    for number in 0..800 {
+        // First one writer, which shows rounding; then two in turn, which shows transit times.
+        let at = if number < 400 { 0 } else { number % 2 };
+        sim.run_for(Duration::from_micros(10_300));
+        finish(&mut sim, peers[at], plain[at].update("ann", |value| value)).unwrap();
+        write(&mut sim, peers[at], merged[at].set("ann", &vec![])).unwrap();
+    }
+    assert_deadline(&sim, &plain, "ann", ends);
+    assert_deadline(&sim, &merged, "ann", ends);
+}
+
+#[test]
+fn latest_ttl_applies_to_all_shares_of_a_merged_value() {
+    let mut sim = Sim::new(1);
+    let peers = ["a", "b"].map(|name| sim.start(name));
+    let replicas = lists(&mut sim, peers);
+    for (key, first_ttl) in [("extended", 3 * SECOND), ("shortened", 60 * SECOND)] {
+        write(&mut sim, peers[0], replicas[0].set(key, &vec![1]).ttl(first_ttl)).unwrap();
+        sim.run_for(2 * SECOND);
+        write(&mut sim, peers[1], replicas[1].set(key, &vec![2]).ttl(3 * SECOND)).unwrap();
+        sim.run_for(SECOND * 5 / 2);
+        assert_eq!(replicas.each_ref().map(|one| sorted(one, key)), [[1, 2]; 2]);
+        sim.run_for(SECOND);
+        assert!(replicas.iter().all(|one| sorted(one, key).is_empty()), "{key}");
+    }
+}
+
+#[test]
+fn extended_shares_survive_their_expiry_on_a_partitioned_replica() {
+    let mut sim = Sim::new(1);
+    let peers = ["a", "b", "c"].map(|name| sim.start(name));
+    let replicas = lists(&mut sim, peers);
+    write(&mut sim, peers[0], replicas[0].set("all", &vec![1]).ttl(3 * SECOND)).unwrap();
+    sim.run_for(SECOND);
+    sim.split(&[0, 1], &[2], true);
+    write(&mut sim, peers[1], replicas[1].set("all", &vec![2]).ttl(100 * SECOND)).unwrap();
+    sim.run_for(10 * SECOND);
+    sim.mend();
+    sim.run_for(60 * SECOND);
+    assert_eq!(replicas.each_ref().map(|one| sorted(one, "all")), [[1, 2]; 3]);
+}
+
+#[test]
+fn checker_catches_unverified_deadlines() {
+    let plans = (1..100).map(Plan::new).filter(|plan| plan.holds && plan.has(FaultKind::Split));
+    let is_caught = |plan| {
+        let findings = random_run::run_with_unverified_deadlines(plan).findings;
+        findings.iter().any(|finding| finding.contains("expires at"))
+    };
+    assert!(plans.into_iter().any(is_caught));
+}
