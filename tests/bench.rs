@@ -1,8 +1,35 @@
-//! The benchmark between hosts: what it measures there has crossed the network.
+//! End-to-end tests of `weft-bench`.
 
 use std::process::Command;
 
 use serde_json::Value;
+
+#[test]
+fn scaling_reports_positive_costs_for_every_case() {
+    let flags = ["scaling", "--scale-down", "100", "--output", "json"];
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_weft-bench"));
+    let output = bench.args(flags).output().expect("the benchmark runs");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{}: {stderr}", output.status);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let rows: Vec<Value> =
+        stdout.lines().map(|line| serde_json::from_str(line).expect("a JSON line")).collect();
+    let cases: Vec<&str> = rows.iter().map(|row| row["case"].as_str().expect("a case")).collect();
+    let expected = [
+        "standalone_write",
+        "replicated_write",
+        "field_update",
+        "expiry",
+        "expiry_traffic",
+        "unrelated_invalidation",
+    ];
+    assert_eq!(cases, expected);
+    for row in &rows {
+        for field in ["size", "cost_at_n", "cost_at_10n", "ratio"] {
+            assert!(row[field].as_f64().is_some_and(|number| number > 0.0), "{field} in {row}");
+        }
+    }
+}
 
 /// Needs root.
 mod netns {

@@ -20,6 +20,7 @@ mod progress;
 mod regions;
 mod replicas;
 mod report;
+mod scaling;
 mod server;
 mod suite;
 mod sys;
@@ -65,6 +66,8 @@ enum Command {
     Replicated(held::Options),
     /// Measure catch-up, gateway failover and replication between two regions.
     Regions(regions::Options),
+    /// Measure how the cost of an operation changes when unrelated data grows tenfold.
+    Scaling(scaling::Options),
     /// Measure the network traffic and CPU usage of an idle mesh.
     Idle {
         /// Number of peers.
@@ -129,6 +132,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
         }
         Command::Replicated(options) => held::run(&options).map(|()| true),
         Command::Regions(options) => regions::run(&options).map(|()| true),
+        Command::Scaling(options) => scaling::run(&options).map(|()| true),
         Command::Idle { peers, seconds, output } => {
             sys::catch_interrupts();
             let idle = idle::measure(usize::from(peers), Duration::from_secs(seconds))?;
