@@ -308,7 +308,7 @@ impl Peer {
         // First: who asks a cache for them must not find the old value behind it.
         if !self.holder.is_idle() {
             // Times to live count from this reading. An earlier one would end them early.
-            self.holder.applied(&self.arrivals, driver.now());
+            self.holder.applied(&self.node, &self.arrivals, driver.now());
         }
         let (own, zone) = (self.node.origin().peer, &self.node.config().zone);
         let Self { registry, hasher, hashes, .. } = self;

@@ -325,9 +325,10 @@ impl Holder {
     }
 
     /// Applies the records of other peers. The caller then drops their keys from the caches.
-    pub(crate) fn applied(&mut self, arrivals: &[Arrival], now: Now) {
+    pub(crate) fn applied(&mut self, node: &Node, arrivals: &[Arrival], now: Now) {
         for arrival in arrivals {
-            let delivery = self.delivery(arrival, false, now);
+            let is_past = node.is_past(arrival.origin, arrival.first);
+            let delivery = Delivery { is_past, ..self.delivery(arrival, false, now) };
             self.for_each_run(arrival, |this, namespace, (lo, first), texts| {
                 this.update(namespace, |holding, _| {
                     holding.catch_up_with((arrival.origin, lo, first - 1));
@@ -343,7 +344,14 @@ impl Holder {
         let age_ms = now.wall.as_millis().wrapping_sub(arrival.base.millis()).cast_signed();
         let is_catching_up =
             now.at < self.catching_up_until || now.at > self.last_turn + SUSPENDED_AFTER;
-        Delivery { origin: arrival.origin, is_own, now: now.at, age_ms, is_catching_up }
+        Delivery {
+            origin: arrival.origin,
+            is_own,
+            is_past: false,
+            now: now.at,
+            age_ms,
+            is_catching_up,
+        }
     }
 
     /// Adds a batch to its stream's contiguous range. Passes each run of replicated writes to

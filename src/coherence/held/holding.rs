@@ -362,7 +362,8 @@ impl Holding {
                 let room = if small { HOLDING_BYTES_LEAST.min(most) } else { most };
                 let (source, wanted) = ((&*self.space, &mut other.pinned), (&hashes[..], offset));
                 let (of, bytes) = ((round, question), (room, ANSWER_BYTES));
-                for says in serve::pinned_values(source, of, wanted, bytes, now.as_nanos()) {
+                for mut says in serve::pinned_values(source, of, wanted, bytes, now.as_nanos()) {
+                    self.unverified.flag(&mut says);
                     self.say(node, from.peer, &says, now);
                 }
             }

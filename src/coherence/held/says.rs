@@ -96,15 +96,18 @@ pub(super) enum Says {
 pub(super) struct Answers {
     pub(super) question: u32,
     pub(super) is_last: bool,
+    /// Whether the sender has not verified the deadline of one of the entries.
+    pub(super) is_unverified: bool,
 }
 
 fn put_answers(out: &mut Vec<u8>, answers: Answers) {
     out.put_u32(answers.question);
-    out.put_u8(u8::from(answers.is_last));
+    out.put_u8(u8::from(answers.is_last) | u8::from(answers.is_unverified) << 1);
 }
 
 fn take_answers(reader: &mut Reader<'_>) -> Result<Answers, DropReason> {
-    Ok(Answers { question: reader.u32()?, is_last: reader.u8()? != 0 })
+    let (question, flags) = (reader.u32()?, reader.u8()?);
+    Ok(Answers { question, is_last: flags & 1 != 0, is_unverified: flags & 2 != 0 })
 }
 
 fn put_origin(out: &mut Vec<u8>, origin: Origin) {

@@ -90,7 +90,8 @@ pub(super) fn pinned_values(
     let Some(Pinned { hash, entries, .. }) = pinned else {
         return values(space, (round, question), (hashes, offset), (room, most), now);
     };
-    let (mut all, answers) = (Vec::new(), Answers { question, is_last: false });
+    let (mut all, answers) =
+        (Vec::new(), Answers { question, is_last: false, is_unverified: false });
     let room = room - PART_HEAD_BYTES - space.name.as_str().len();
     parts((round, answers), (*hash, entries), (room, offset as usize, most), now, &mut all);
     mark_last(&mut all);
@@ -118,7 +119,7 @@ fn values_within(
     // What is gathered, from which hash on, and its bytes.
     let (mut entries, mut from, mut bytes) = (Vec::new(), Some(lo), 0);
     let (mut sent, mut end) = (0, hi);
-    let part = Answers { question, is_last: false };
+    let part = Answers { question, is_last: false, is_unverified: false };
     let values = |hashes, entries| Says::Values { round, answers: part, hashes, entries };
     space.map.walk((lo, hi), now, |hash, alike| {
         let size: usize = alike.iter().map(entry_bytes).sum();

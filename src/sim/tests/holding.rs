@@ -412,7 +412,8 @@ fn an_older_write_that_comes_after_what_replaced_it_goes_when_that_comes_again()
     let (mut other, [at], [held]) = holders(["z"]);
     let mut apply = |arrival: &Arrival| {
         let now = other.time_at(at);
-        other.processes[at.0].peer.holder.applied(std::slice::from_ref(arrival), now);
+        let peer = &mut other.processes[at.0].peer;
+        peer.holder.applied(&peer.node, std::slice::from_ref(arrival), now);
         other.run_for(80 * SECOND); // it is no longer kept in mind what is gone
     };
     apply(&delete);

@@ -63,7 +63,8 @@ fn a_write_that_comes_again_long_after_its_deletion_sets_nothing() {
         sim.take_notes(&mut notes);
         let (_, set) = notes.iter().find_map(Note::records).unwrap();
         let now = sim.time_at(b);
-        sim.processes[b.0].peer.holder.applied(slice::from_ref(set), now);
+        let peer = &mut sim.processes[b.0].peer;
+        peer.holder.applied(&peer.node, slice::from_ref(set), now);
         second.is_empty()
     });
 }

@@ -110,7 +110,7 @@ impl Holding {
             }
             Says::Values { answers, hashes, entries, .. } if round.takes_values() => {
                 let is_late = round.elapsed(answers, now) > late_after;
-                self.take_over(node, hashes, (&entries, is_late), now);
+                self.take_over(node, hashes, &entries, (is_late, answers.is_unverified), now);
                 self.round.as_ref().is_some_and(|round| round.goes_on(answers))
             }
             Says::Part { answers, hash, print, offset, whole, bytes, .. } => {
@@ -120,7 +120,13 @@ impl Holding {
                 let (place, part) = ((hash, print), (offset as usize, whole as usize));
                 if let Some(entries) = round.part(place, part, &bytes, now) {
                     let is_late = self.late_part.take_if(|late| *late == hash).is_some();
-                    self.take_over(node, (hash, hash), (&entries, is_late), now);
+                    self.take_over(
+                        node,
+                        (hash, hash),
+                        &entries,
+                        (is_late, answers.is_unverified),
+                        now,
+                    );
                 }
                 self.round.as_ref().is_some_and(|round| round.goes_on(answers))
             }
@@ -138,13 +144,14 @@ impl Holding {
         self.round.is_none() && take(&mut self.has_unannounced)
     }
 
-    /// Merges the other replica's entries in a hash range. If the response `is_late`, their times to
-    /// live are outdated.
+    /// Merges the other replica's entries in a hash range. If the response `is_late` or
+    /// `is_unverified`, their times to live may be too long.
     fn take_over(
         &mut self,
         node: &Node,
         hashes: (u64, u64),
-        (entries, is_late): (&[Entry], bool),
+        entries: &[Entry],
+        (is_late, is_unverified): (bool, bool),
         now: Instant,
     ) {
         #[cfg(feature = "planted")]
@@ -155,11 +162,18 @@ impl Holding {
         for entry in entries.iter().filter(|entry| is_late && entry.ends != NEVER) {
             self.unverified.add(round.with, entry.hash, entry.ends);
         }
+        self.verifying.iter_mut().for_each(|round| round.is_inconclusive |= is_unverified);
         let is_watched = self.space.is_whole() && !self.has_unannounced;
         // The removals may all be the effect of records that are still to arrive.
         let has_missed = is_watched && has_missed_records(node, &self.seen, &round.shown);
         let expiring = after(now.as_nanos(), TRANSIT_MAX);
         self.space.map.join(hashes, entries, (&mut self.seen, &round.shown), |change| {
+            if let Joined::Adopted(entry) = change
+                && is_unverified
+                && entry.ends != NEVER
+            {
+                self.unverified.add(entry.stamp.origin, entry.hash, entry.ends);
+            }
             let (entry, is_news) = match change {
                 Joined::Adopted(entry) => (entry, is_watched && !will_arrive(node, entry.dot())),
                 Joined::Removed(entry) => (entry, has_missed && entry.ends > expiring),

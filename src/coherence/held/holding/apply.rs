@@ -22,6 +22,8 @@ use crate::coherence::held::{expiry, share};
 pub(in crate::coherence::held) struct Delivery {
     pub(in crate::coherence::held) origin: Origin,
     pub(in crate::coherence::held) is_own: bool,
+    /// Whether the batch predates this peer's first contact with its stream.
+    pub(in crate::coherence::held) is_past: bool,
     pub(in crate::coherence::held) now: Instant,
     /// The local wall clock minus the batch's timestamp: its age, if the clocks agree.
     pub(in crate::coherence::held) age_ms: i64,
@@ -112,6 +114,16 @@ impl Holding {
     /// left to anti-entropy.
     fn apply_one(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
         let dot = record.of.map_or(dot, |(origin, _, seq)| Dot { origin, seq });
+        // The other replicas may have skipped this record while none was synchronised. A gateway
+        // that took it from the log would then find nothing missing in its region.
+        if record.of.is_some()
+            && delivery.is_past
+            && record.change.adds()
+            && !self.seen.contains(dot)
+        {
+            self.compare_with_all(delivery.now);
+            return false;
+        }
         if !self.check_deadline(dot, record, delivery) {
             return false;
         }

@@ -4,7 +4,8 @@
 //! suggests. Its timestamp reveals that, but clock skew looks the same, and a deadline that is too
 //! early would delete the value on every replica. The wall clock therefore only selects the values
 //! to verify. Their deadlines come from the writer, by an anti-entropy round over just those
-//! hashes. If the writer is not a replica, every other replica is asked.
+//! hashes. If the writer is not a replica, every other replica is asked. A replica that
+//! copies an unverified value is told so, and verifies it too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use weft_proto::range_set::RangeSet;
 use weft_proto::time::Instant;
 
 use crate::coherence::held::map::{hashes_of, leaf_of};
+use crate::coherence::held::says::Says;
 
 /// A record that arrives within this time of its timestamp is not verified. This bounds the
 /// difference between replicas' deadlines, and exceeds the skew of synchronised clocks.
@@ -49,6 +51,8 @@ struct Writer {
     /// The serial number up to which each replica has been asked.
     asked: BTreeMap<PeerId, u64>,
     suspect_until: Instant,
+    /// Whether the writer has reopened the namespace, and has only unverified copies itself.
+    is_unreliable: bool,
     /// The latest of the unverified deadlines, after which nothing is left to verify.
     expires: u64,
 }
@@ -59,6 +63,8 @@ pub(super) struct Verification {
     pub(super) with: Origin,
     writers: Vec<Origin>,
     serial: u64,
+    /// Whether the other replica reported one of the deadlines as unverified.
+    pub(super) is_inconclusive: bool,
 }
 
 impl Unverified {
@@ -84,6 +90,21 @@ impl Unverified {
         }
     }
 
+    /// Marks a response that contains an unverified value.
+    pub(super) fn flag(&self, response: &mut Says) {
+        let contains = |hash| {
+            let mut writers = self.writers.values();
+            writers.any(|writer| writer.overflowed > 0 || writer.hashes.contains_key(&hash))
+        };
+        match response {
+            Says::Values { answers, entries, .. } => {
+                answers.is_unverified = entries.iter().any(|entry| contains(entry.hash));
+            }
+            Says::Part { answers, hash, .. } => answers.is_unverified = contains(*hash),
+            _ => {}
+        }
+    }
+
     /// Forgets what has expired or is verified, and the replicas that are gone.
     pub(super) fn prune(&mut self, now: Instant, is_member: impl Fn(PeerId) -> bool) {
         self.writers.retain(|_, writer| {
@@ -105,7 +126,8 @@ impl Unverified {
     ) -> Option<(Verification, RangeSet)> {
         let (with, writers) = replicas.iter().find_map(|&replica| {
             let is_due = |(origin, writer): &(&Origin, &Writer)| {
-                let is_source = **origin == replica || !replicas.contains(origin);
+                let is_source =
+                    **origin == replica || writer.is_unreliable || !replicas.contains(origin);
                 is_source && writer.latest > writer.asked_of(replica)
             };
             let due = self.writers.iter().filter(is_due).map(|(&origin, _)| origin);
@@ -125,15 +147,17 @@ impl Unverified {
             }
         }
         self.next_at = now + VERIFY_EVERY;
-        Some((Verification { with, writers, serial: self.serial }, scope))
+        Some((Verification { with, writers, serial: self.serial, is_inconclusive: false }, scope))
     }
 
     /// Records that a round has completed.
-    pub(super) fn verified(&mut self, Verification { with, writers, serial }: Verification) {
+    pub(super) fn verified(&mut self, round: Verification) {
+        let Verification { with, writers, serial, is_inconclusive } = round;
         for origin in writers {
             let Some(writer) = self.writers.get_mut(&origin) else { continue };
             writer.asked.insert(with.peer, serial);
-            if origin == with {
+            writer.is_unreliable |= origin == with && is_inconclusive;
+            if origin == with && !writer.is_unreliable {
                 writer.hashes.retain(|_, added| *added > serial);
                 if writer.overflowed <= serial {
                     writer.overflowed = 0;
