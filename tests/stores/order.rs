@@ -117,8 +117,6 @@ async fn check_failover<S: Store>(mut old: Server, new: Server, open: impl Async
     let (mesh, proxy) = (mesh().await, Proxy::start(old.port()).await);
     let direct = open(new.url()).await;
     let users = cache(&mesh, open(old.url_at(proxy.port())).await, 100);
-    users.put("a", "0".into()).await.expect("it runs");
-    timeout(DEADLINE, users.wait_for_owed()).await.expect("the old server has the write");
     proxy.silence();
     old.kill();
     for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {

@@ -6,7 +6,8 @@ use sqlx::pool::PoolOptions;
 use sqlx::{MySqlPool, PgPool, raw_sql};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use weft_store::Store;
+use weft_store::presets::PresetError;
+use weft_store::{Store, TableError};
 
 use crate::adapters::{
     DEADLINE, Sql, assert_permanent, assert_transient, eventually, get, pool, put, sqlite_options,
@@ -195,4 +196,15 @@ async fn abandoned_postgres_read_makes_later_reads_bound_their_lock_wait() {
     assert_transient(read, "lock timeout");
     lock.rollback().await.expect("a rollback");
     assert_eq!(get(&store, "a").await, None);
+}
+
+#[test]
+fn setup_errors_state_their_cause_once() {
+    let cause = || std::io::Error::other("the cause");
+    let table = || TableError::from(sqlx::Error::from(cause()));
+    let redis = PresetError::from(::redis::RedisError::from(cause()));
+    for error in [anyhow::Error::new(table()), PresetError::from(table()).into(), redis.into()] {
+        assert!(error.to_string().contains("the cause"), "{error}");
+        assert_eq!(format!("{error:#}").matches("the cause").count(), 1, "{error:#}");
+    }
 }

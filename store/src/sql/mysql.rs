@@ -9,7 +9,7 @@ use sqlx::{AssertSqlSafe, Executor as _, MySql, MySqlConnection, MySqlPool, Row 
 use super::batch::{Batch, NewRow};
 use super::listed::{ROW_OVERHEAD, impl_statements, split};
 use super::operations::impl_store;
-use super::session::{Session, Sessions};
+use super::session::{Session, Sessions, Setup};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
 
@@ -44,15 +44,17 @@ impl SqlStore<MySqlPool> {
     /// does not have the store's columns and primary key, or if the database returns an error.
     pub async fn mysql(pool: MySqlPool, table: &str) -> Result<Self, TableError> {
         check_name(table)?;
-        let layout = match inspect(&pool, table).await {
+        let mut setup = Setup::acquire(&pool).await?;
+        let connection = setup.connection();
+        let layout = match inspect(connection, table).await {
             Err(error) if has_number(&error, ER_NO_SUCH_TABLE) => {
                 let create = format!(
                     "CREATE TABLE IF NOT EXISTS {table} (id VARBINARY(2000) PRIMARY KEY, \
                      value LONGBLOB NOT NULL, codec VARCHAR(32) CHARACTER SET utf8mb4 NOT NULL, \
                      expires_at BIGINT, INDEX (expires_at))"
                 );
-                pool.execute(AssertSqlSafe(create)).await?;
-                inspect(&pool, table).await?
+                connection.execute(AssertSqlSafe(create)).await?;
+                inspect(connection, table).await?
             }
             inspected => inspected?,
         };
@@ -156,18 +158,18 @@ fn has_number(error: &sqlx::Error, number: u16) -> bool {
 }
 
 /// Uses `SHOW`, which unlike `information_schema` resolves names exactly as other statements do.
-async fn inspect(pool: &MySqlPool, table: &str) -> sqlx::Result<Layout> {
+async fn inspect(connection: &mut MySqlConnection, table: &str) -> sqlx::Result<Layout> {
     let text = |row: &MySqlRow, column: &str| {
         row.try_get_unchecked::<Option<String>, _>(column).map(Option::unwrap_or_default)
     };
     let mut columns = Vec::new();
-    for row in pool.fetch_all(AssertSqlSafe(format!("SHOW COLUMNS FROM {table}"))).await? {
+    for row in connection.fetch_all(AssertSqlSafe(format!("SHOW COLUMNS FROM {table}"))).await? {
         // MariaDB reports a display width, and MySQL 8 does not.
         let kind = text(&row, "Type")?.replace("bigint(20)", "bigint");
         columns.push((text(&row, "Field")?, kind, text(&row, "Null")? == "YES"));
     }
     let mut indexes = BTreeMap::<String, Index>::new();
-    for row in pool.fetch_all(AssertSqlSafe(format!("SHOW INDEX FROM {table}"))).await? {
+    for row in connection.fetch_all(AssertSqlSafe(format!("SHOW INDEX FROM {table}"))).await? {
         let name = text(&row, "Key_name")?;
         let (is_primary, is_unique) = (name == "PRIMARY", text(&row, "Non_unique")? == "0");
         // An index on a prefix of `id` gets the prefix length appended, and so does not match.

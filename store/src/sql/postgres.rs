@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool, 
 
 use super::batch::Batch;
 use super::operations::{Row, SWEEP_ROWS_MAX, impl_store};
-use super::session::{Session, Sessions};
+use super::session::{Session, Sessions, Setup};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
 
@@ -32,16 +32,18 @@ impl SqlStore<PgPool> {
     /// does not have the store's columns and primary key, or if the database returns an error.
     pub async fn postgres(pool: PgPool, table: &str) -> Result<Self, TableError> {
         check_name(table)?;
-        let qualified = match resolve(&pool, table).await? {
+        let mut setup = Setup::acquire(&pool).await?;
+        let connection = setup.connection();
+        let qualified = match resolve(connection, table).await? {
             Some(qualified) => qualified,
             None => {
                 // Creation fails if another process gets there first.
-                let created = create(&pool, table).await;
+                let created = create(connection, table).await;
                 let missing = created.err().unwrap_or(sqlx::Error::RowNotFound);
-                resolve(&pool, table).await?.ok_or(missing)?
+                resolve(connection, table).await?.ok_or(missing)?
             }
         };
-        let layout = inspect(&pool, &qualified).await?;
+        let layout = inspect(connection, &qualified).await?;
         layout.verify(table, ["bytea", "bytea", "text", "bigint"])?;
         if !layout.has_expiry_index() {
             warn_of_missing_index(table);
@@ -130,13 +132,13 @@ impl SqlStore<PgPool> {
 }
 
 /// Returns the quoted, schema-qualified name of `table`, if it exists.
-async fn resolve(pool: &PgPool, table: &str) -> sqlx::Result<Option<String>> {
+async fn resolve(connection: &mut PgConnection, table: &str) -> sqlx::Result<Option<String>> {
     let select = "SELECT format('%I.%I', nspname, relname) \
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass($1)";
-    sqlx::query_scalar(select).bind(table).fetch_optional(pool).await
+    sqlx::query_scalar(select).bind(table).fetch_optional(connection).await
 }
 
-async fn create(pool: &PgPool, table: &str) -> sqlx::Result<()> {
+async fn create(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
     // The statements of one query run in one transaction.
     let create = format!(
         "SELECT pg_advisory_xact_lock(hashtext('{table}')); \
@@ -144,18 +146,18 @@ async fn create(pool: &PgPool, table: &str) -> sqlx::Result<()> {
          expires_at bigint); \
          CREATE INDEX ON {table} (expires_at) WHERE expires_at IS NOT NULL"
     );
-    pool.execute(AssertSqlSafe(create)).await.map(drop)
+    connection.execute(AssertSqlSafe(create)).await.map(drop)
 }
 
-async fn inspect(pool: &PgPool, table: &str) -> sqlx::Result<Layout> {
+async fn inspect(connection: &mut PgConnection, table: &str) -> sqlx::Result<Layout> {
     let columns = "SELECT attname::text, format_type(atttypid, atttypmod), NOT attnotnull \
         FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
         ORDER BY attnum";
     let indexes = "SELECT array_to_string(ARRAY(SELECT pg_get_indexdef(indexrelid, n, true) \
         FROM generate_series(1, indnkeyatts) n), ','), indisprimary, indisunique \
         FROM pg_index WHERE indrelid = to_regclass($1)";
-    let columns = sqlx::query_as(columns).bind(table).fetch_all(pool).await?;
-    let indexes = sqlx::query_as(indexes).bind(table).fetch_all(pool).await?;
+    let columns = sqlx::query_as(columns).bind(table).fetch_all(&mut *connection).await?;
+    let indexes = sqlx::query_as(indexes).bind(table).fetch_all(connection).await?;
     let index = |(columns, is_primary, is_unique)| Index { columns, is_primary, is_unique };
     Ok(Layout { columns, indexes: indexes.into_iter().map(index).collect() })
 }

@@ -62,6 +62,25 @@ pub(super) struct Session<'a, D: Database> {
     outcome: Option<Result<(), Class>>,
 }
 
+/// The connection that a constructor uses to open its table. Dropping it calls [`release`].
+pub(super) struct Setup<D: Database>(PoolConnection<D>);
+
+impl<D: Database> Setup<D> {
+    pub(super) async fn acquire(pool: &Pool<D>) -> sqlx::Result<Self> {
+        pool.acquire().await.map(Self)
+    }
+
+    pub(super) fn connection(&mut self) -> &mut D::Connection {
+        &mut self.0
+    }
+}
+
+impl<D: Database> Drop for Setup<D> {
+    fn drop(&mut self) {
+        release(&mut self.0);
+    }
+}
+
 impl Sessions {
     pub(super) fn new<D: Database>(pool: &Pool<D>, scope: Option<String>) -> Self {
         let connections = pool.options().get_max_connections() as usize;

@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Sqlite, SqliteConnecti
 use super::batch::Batch;
 use super::listed::impl_statements;
 use super::operations::impl_store;
-use super::session::{Session, Sessions};
+use super::session::{Session, Sessions, Setup};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
 
@@ -31,21 +31,23 @@ impl SqlStore<SqlitePool> {
     /// does not have the store's columns and primary key, or if the database returns an error.
     pub async fn sqlite(pool: SqlitePool, table: &str) -> Result<Self, TableError> {
         check_name(table)?;
+        let mut setup = Setup::acquire(&pool).await?;
+        let connection = setup.connection();
         let (schema, name) = table.split_once('.').map_or((None, table), |(a, b)| (Some(a), b));
-        let mut layout = inspect(&pool, schema, name).await?;
+        let mut layout = inspect(connection, schema, name).await?;
         if layout.columns.is_empty() {
             let create = format!(
                 "CREATE TABLE IF NOT EXISTS {table} (id BLOB PRIMARY KEY, value BLOB NOT NULL, \
                  codec TEXT NOT NULL, expires_at INTEGER)"
             );
-            pool.execute(AssertSqlSafe(create)).await?;
-            layout = inspect(&pool, schema, name).await?;
+            connection.execute(AssertSqlSafe(create)).await?;
+            layout = inspect(connection, schema, name).await?;
         }
         layout.verify(table, ["blob", "blob", "text", "integer"])?;
         if !layout.has_expiry_index() {
             let create =
                 format!("CREATE INDEX IF NOT EXISTS {table}_expires_at ON {name} (expires_at)");
-            if pool.execute(AssertSqlSafe(create)).await.is_err() {
+            if connection.execute(AssertSqlSafe(create)).await.is_err() {
                 warn_of_missing_index(table);
             }
         }
@@ -90,13 +92,18 @@ fn delete_from(table: &str) -> String {
 }
 
 /// Returns a layout without columns if the table does not exist.
-async fn inspect(pool: &SqlitePool, schema: Option<&str>, name: &str) -> sqlx::Result<Layout> {
+async fn inspect(
+    connection: &mut SqliteConnection,
+    schema: Option<&str>,
+    name: &str,
+) -> sqlx::Result<Layout> {
     let columns = r#"SELECT name, type, NOT "notnull" FROM pragma_table_xinfo(?1, ?2)"#;
     let indexes = r#"SELECT (SELECT coalesce(group_concat(name), '')
         FROM pragma_index_info(list.name, ?2)), origin = 'pk', "unique"
         FROM pragma_index_list(?1, ?2) AS list"#;
-    let columns = sqlx::query_as(columns).bind(name).bind(schema).fetch_all(pool).await?;
-    let indexes = sqlx::query_as(indexes).bind(name).bind(schema).fetch_all(pool).await?;
+    let columns =
+        sqlx::query_as(columns).bind(name).bind(schema).fetch_all(&mut *connection).await?;
+    let indexes = sqlx::query_as(indexes).bind(name).bind(schema).fetch_all(connection).await?;
     let index = |(columns, is_primary, is_unique)| Index { columns, is_primary, is_unique };
     Ok(Layout { columns, indexes: indexes.into_iter().map(index).collect() })
 }

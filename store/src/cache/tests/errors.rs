@@ -129,7 +129,7 @@ async fn memory_store_limit_counts_only_live_values() {
 async fn cache_keeps_working_after_its_mesh_is_dropped() {
     let mesh = weft::Mesh::builder("shop").bind("127.0.0.1:0".parse().expect("an address"));
     let mesh = mesh.start().await.expect("a free port");
-    let other = weft::Mesh::builder("shop").name("other").seed(&mesh.status().addr.to_string());
+    let other = weft::Mesh::builder("shop").name("other").seed(mesh.status().addr.to_string());
     let other = other.bind("127.0.0.1:0".parse().expect("an address"));
     let other = other.start().await.expect("a free port");
     for mesh in [&mesh, &other] {
