@@ -198,6 +198,24 @@ async fn abandoned_postgres_read_makes_later_reads_bound_their_lock_wait() {
     assert_eq!(get(&store, "a").await, None);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn sweep_on_a_silent_connection_yields_to_a_write() {
+    let server = Server::start(Kind::Postgres).await;
+    let proxy = Proxy::start(server.port()).await;
+    let options = PoolOptions::new().max_connections(1).test_before_acquire(false);
+    let database: PgPool = options.connect(&server.url_at(proxy.port())).await.expect("it runs");
+    let store = database.open("swept").await.expect("a valid table");
+    eventually("the connection is idle", async || database.num_idle() == 1).await;
+
+    proxy.silence_existing();
+    let (swept, written) = tokio::join!(store.sweep(), async {
+        eventually("the sweep is held", async || proxy.held_bytes() > 0).await;
+        store.write(&[put("a", "1")]).await
+    });
+    assert_transient(swept, "other calls waited");
+    written.expect("the write gets a new connection");
+}
+
 #[test]
 fn setup_errors_state_their_cause_once() {
     let cause = || std::io::Error::other("the cause");

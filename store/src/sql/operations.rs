@@ -156,10 +156,13 @@ macro_rules! impl_store {
 
                 async fn sweep(&self) -> Result<(), StoreError> {
                     loop {
-                        let mut session = self.sessions.for_write(&self.pool).await?;
-                        let delete = self.delete_expired(&mut session.connection);
-                        let expired = within(CALL_TIMEOUT, delete).await;
-                        if session.finish(expired)? < SWEEP_ROWS_MAX {
+                        let batch = async {
+                            let mut session = self.sessions.for_write(&self.pool).await?;
+                            let delete = self.delete_expired(&mut session.connection);
+                            let expired = within(CALL_TIMEOUT, delete).await;
+                            session.finish(expired)
+                        };
+                        if self.sessions.yielding::<$database>(batch).await? < SWEEP_ROWS_MAX {
                             return Ok(());
                         }
                     }

@@ -10,14 +10,17 @@ use std::time::Duration;
 use sqlx::pool::PoolConnection;
 use sqlx::{Database, Pool};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::errors::{Class, to_store_error};
 use crate::store::StoreError;
 
 /// Ends calls on a silent connection if the caller has no timeout of its own, as in a sweep.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long one batch of a sweep may keep a connection that other calls are waiting for.
+const SWEEP_GRACE: Duration = Duration::from_secs(5);
 
 /// How long a connection may take to answer a ping before it is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +40,8 @@ pub(super) struct Sessions {
     /// Identifies the database and table within this process.
     pub(super) scope: Option<String>,
     writers: Semaphore,
+    /// Signalled whenever a call has to wait for a connection.
+    contention: watch::Sender<()>,
     /// Set by an abandoned call and cleared by a successful one. Only a hint, hence `Relaxed`.
     is_stalled: AtomicBool,
     times: Mutex<Times>,
@@ -85,7 +90,13 @@ impl Sessions {
     pub(super) fn new<D: Database>(pool: &Pool<D>, scope: Option<String>) -> Self {
         let connections = pool.options().get_max_connections() as usize;
         let writers = Semaphore::new((connections - connections.div_ceil(4)).max(1));
-        Self { scope, writers, is_stalled: AtomicBool::new(false), times: Mutex::default() }
+        Self {
+            scope,
+            writers,
+            contention: watch::Sender::new(()),
+            is_stalled: AtomicBool::new(false),
+            times: Mutex::default(),
+        }
     }
 
     pub(super) async fn for_read<'a, D: Database>(
@@ -96,6 +107,7 @@ impl Sessions {
         let acquired = match timeout(SLOW_ACQUIRE, &mut acquire).await {
             Ok(acquired) => acquired,
             Err(_) => {
+                self.contention.send_replace(());
                 // Otherwise each silent connection in the pool would cost one failed call.
                 take_idle(pool).iter_mut().for_each(release);
                 acquire.await
@@ -115,11 +127,36 @@ impl Sessions {
         &'a self,
         pool: &'a Pool<D>,
     ) -> Result<Session<'a, D>, StoreError> {
+        if self.writers.available_permits() == 0 {
+            self.contention.send_replace(());
+        }
         let permit = timeout(pool.options().get_acquire_timeout(), self.writers.acquire()).await;
         let Ok(Ok(permit)) = permit else { return Err(to_store_error(sqlx::Error::PoolTimedOut)) };
         let mut session = self.for_read(pool).await?;
         session.write_permit = Some(permit);
         Ok(session)
+    }
+
+    /// Runs one batch of a sweep, and abandons it after [`SWEEP_GRACE`] if any call had to wait.
+    ///
+    /// In a small pool, a sweep on a silent connection would otherwise block all writes until
+    /// [`CALL_TIMEOUT`]. `batch` includes the checkout, whose ping can also go unanswered.
+    pub(super) async fn yielding<D: Database>(
+        &self,
+        batch: impl Future<Output = Result<u64, StoreError>>,
+    ) -> Result<u64, StoreError> {
+        let mut contention = self.contention.subscribe();
+        let is_needed = async {
+            sleep(SWEEP_GRACE).await;
+            contention.changed().await.is_ok()
+        };
+        tokio::select! {
+            result = batch => result,
+            true = is_needed, if is_remote::<D>() => {
+                let message = format!("no response in {SWEEP_GRACE:?} while other calls waited");
+                Err(StoreError::Transient(message.into()))
+            }
+        }
     }
 
     pub(super) fn is_stalled(&self) -> bool {
