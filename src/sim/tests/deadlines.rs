@@ -24,12 +24,16 @@ fn assert_deadline(sim: &Sim, replicas: &[Replicated<Vec<u8>>], key: &str, ends:
 #[test]
 fn deadline_is_kept_by_replicas_that_join_later() {
     let (mut sim, peers, replicas) = holders(["a", "b"]);
-    let ends = sim.now() + 20 * SECOND;
-    write(&mut sim, peers[0], replicas[0].set("ann", &vec![1]).ttl(20 * SECOND)).unwrap();
+    let ends = sim.now() + 60 * SECOND;
+    write(&mut sim, peers[0], replicas[0].set("ann", &vec![1]).ttl(60 * SECOND)).unwrap();
     sim.run_for(14 * SECOND);
+    // A joiner gets the value both from the log and by anti-entropy. Loss varies which is first.
+    sim.links_mut().loss = 0.2;
     let joiners: Vec<_> = (0..12).map(|number| sim.start(&format!("late-{number}"))).collect();
     let late: Vec<_> = joiners.iter().map(|&at| sim.replicated(at, "carts", 64 << 20)).collect();
-    sim.run_for(5 * SECOND);
+    sim.run_until("all are synchronised", 30 * SECOND, |_| {
+        late.iter().all(|one| one.state().is_whole)
+    });
     assert_deadline(&sim, &late, "ann", ends);
 }
 
@@ -59,20 +63,26 @@ fn deadline_is_kept_across_a_partition_or_pause_with_any_wall_clock() {
 }
 
 #[test]
-fn value_that_expired_during_a_partition_never_appears() {
-    let (mut sim, peers, replicas) = holders(["a", "b", "c"]);
-    set(&mut sim, peers[0], &replicas[0], "ann", "old");
-    sim.run_for(SECOND);
-    sim.split(&[0, 1], &[2], true);
-    write(&mut sim, peers[0], replicas[0].set("ann", &b"new".to_vec()).ttl(SECOND)).unwrap();
-    sim.run_for(4 * SECOND);
-    sim.mend();
-    let end = sim.now() + 20 * SECOND;
-    while sim.now() < end {
-        sim.step();
-        assert_ne!(get(&replicas[2], "ann").as_deref(), Some("new"));
+fn value_that_expired_during_a_partition_or_pause_never_appears() {
+    for (seconds, is_paused) in
+        [2, 3, 10].into_iter().flat_map(|time| [(time, false), (time, true)])
+    {
+        let (mut sim, peers, replicas) = holders(["a", "b", "c"]);
+        set(&mut sim, peers[0], &replicas[0], "ann", "old");
+        sim.run_for(SECOND);
+        sim.pause(peers[2], is_paused);
+        sim.split(&[0, 1], &[2], !is_paused);
+        write(&mut sim, peers[0], replicas[0].set("ann", &b"new".to_vec()).ttl(SECOND)).unwrap();
+        sim.run_for(seconds * SECOND);
+        sim.pause(peers[2], false);
+        sim.mend();
+        let end = sim.now() + 20 * SECOND;
+        while sim.now() < end {
+            sim.step();
+            assert_ne!(get(&replicas[2], "ann").as_deref(), Some("new"));
+        }
+        assert_eq!(get(&replicas[2], "ann"), None);
     }
-    assert_eq!(get(&replicas[2], "ann"), None);
 }
 
 #[test]

@@ -115,7 +115,12 @@ fn watchers_are_told_when_a_restored_replica_changes_values() {
 #[test]
 fn expiring_values_do_not_cause_static_values_to_be_sent() {
     let packets = |values: u64| {
-        let (mut sim, [a, _], replicas) = holders(["a", "b"]);
+        let (mut sim, [a], replicas) = holders(["a"]);
+        // The timers of the two replicas are out of phase.
+        sim.run_for(SECOND * 15 / 2);
+        let b = sim.start("b");
+        let other = sim.replicated(b, "carts", LIMIT);
+        sim.run_until("it is synchronised", 30 * SECOND, |_| other.state().is_whole);
         sim.links_mut().delay = SECOND / 100;
         let mut set_all = |writes: Vec<_>| {
             for some in writes.chunks(500) {
