@@ -18,7 +18,7 @@ pub enum PresetError {
     /// The Redis URL is invalid, the connection failed, or the server is not a standalone one.
     #[cfg(feature = "redis")]
     #[error("failed to connect to Redis: {0}")]
-    Redis(redis::RedisError),
+    Redis(#[from] redis::RedisError),
     /// The connection to PostgreSQL failed, or the table could not be opened or created.
     #[cfg(feature = "postgres")]
     #[error(transparent)]
@@ -26,14 +26,6 @@ pub enum PresetError {
     /// The URL requires TLS, which this build does not include.
     #[error("the URL requires TLS; enable the `tls` feature of weft-store")]
     TlsDisabled,
-}
-
-// `#[from]` would repeat the cause, which is already in the message, as the error's source.
-#[cfg(feature = "redis")]
-impl From<redis::RedisError> for PresetError {
-    fn from(error: redis::RedisError) -> Self {
-        Self::Redis(error)
-    }
 }
 
 /// Starts a [local mesh](weft::presets::local_mesh) with a cache backed by Redis.

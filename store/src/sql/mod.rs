@@ -47,7 +47,7 @@ pub enum TableError {
     Name(String),
     /// The database is unreachable or returned an error.
     #[error("failed to open or create the table: {0}")]
-    Database(sqlx::Error),
+    Database(#[from] sqlx::Error),
     /// The name belongs to a view, or to a table with other columns or keys. Nothing was changed.
     #[error(
         "{table} is not a Weft store: {reason}; pass an unused name, and the store creates its own \
@@ -60,11 +60,4 @@ pub enum TableError {
         /// How the table differs from a store's.
         reason: String,
     },
-}
-
-// `#[from]` would repeat the cause, which is already in the message, as the error's source.
-impl From<sqlx::Error> for TableError {
-    fn from(error: sqlx::Error) -> Self {
-        Self::Database(error)
-    }
 }

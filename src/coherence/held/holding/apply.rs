@@ -63,9 +63,7 @@ impl Holding {
                     self.compare_with_all(now);
                 }
                 _ if takes_values || !record.change.adds() => {
-                    if !self.apply_one(dot, &record, delivery) {
-                        unseen.insert(seq);
-                    }
+                    unseen.extend((!self.apply_one(dot, &record, delivery)).then_some(seq));
                 }
                 _ => {}
             }
