@@ -46,7 +46,7 @@ done
 
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
 case "${1-}" in
-  cluster | replicated | held | regions | idle | help) ;;
+  cluster | replicated | held | regions | scaling | idle | help) ;;
   *) set -- cluster "$@" ;;
 esac
 exec cargo run --release --manifest-path "$root/Cargo.toml" --package weft-bench -- "$@"

@@ -118,23 +118,30 @@ impl Map {
 
     /// Returns all entries with a hash, including tombstones and expired values.
     pub(super) fn bucket(&self, hash: u64) -> Bucket {
-        self.read(shard_of(hash)).range((hash, hash)).cloned().collect()
+        let shard = self.read(shard_of(hash));
+        shard.bucket(&shard.locate(hash)).into()
     }
 
     /// Changes the entries with a hash, atomically for readers. `change` must keep them sorted.
     pub(super) fn edit<R>(&self, hash: u64, change: impl FnOnce(&mut Bucket) -> R) -> R {
         let mut shard = self.write(shard_of(hash));
-        let before: Bucket = shard.range((hash, hash)).cloned().collect();
-        let mut after = before.clone();
+        let position = shard.locate(hash);
+        let (before, mut after) = (shard.bucket(&position), Bucket::new());
+        before.iter().for_each(|entry| after.push(entry.clone()));
         let result = change(&mut after);
-        let identity = |entry: &Entry| (entry.dot(), entry.ends, entry.is_gone);
-        if !before.iter().map(identity).eq(after.iter().map(identity)) {
-            after.iter().for_each(|entry| self.count_in(&mut shard, entry));
-            for entry in &before {
-                self.count_out(&mut shard, entry);
+        let is_same = |(old, new): (&Entry, &Entry)| {
+            old.ends == new.ends && old.is_gone == new.is_gone && old.dot() == new.dot()
+        };
+        if before.len() != after.len() || !before.iter().zip(after.iter()).all(is_same) {
+            let mut print = 0;
+            for entry in after.as_slice() {
+                print ^= self.count_in(entry);
+            }
+            for entry in before {
+                print ^= self.count_out(entry);
                 self.unschedule(entry);
             }
-            shard.replace(hash, after);
+            shard.replace(hash, position, after, print);
         }
         result
     }
@@ -190,14 +197,18 @@ impl Map {
         let (deadlines, mut removed) = (mem::take(&mut *self.deadlines()), Vec::new());
         for at in 0..SHARDS {
             let mut shard = self.write(at);
-            let mut old = mem::take(&mut *shard);
-            let entries = old.take_entries();
-            entries.iter().for_each(|entry| self.count_out(&mut old, entry));
+            let entries = mem::take(&mut *shard).into_entries();
             for bucket in entries.chunk_by(|one, next| one.hash == next.hash) {
+                for entry in bucket {
+                    self.count_out(entry);
+                }
                 let kept = bucket.iter().filter(|entry| entry.stamp.version > version);
                 let kept: Bucket = kept.cloned().collect();
-                kept.iter().for_each(|entry| self.count_in(&mut shard, entry));
-                shard.replace(bucket[0].hash, kept);
+                if let Some(hash) = kept.first().map(|entry| entry.hash) {
+                    let print = kept.iter().fold(0, |all, entry| all ^ self.count_in(entry));
+                    let position = shard.locate(hash);
+                    shard.replace(hash, position, kept, print);
+                }
             }
             removed.push(entries);
         }
@@ -283,29 +294,29 @@ impl Map {
         self.deadlines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds an entry to the totals, its leaf's fingerprint and the deadline index.
-    fn count_in(&self, shard: &mut Shard, entry: &Entry) {
+    /// Adds an entry to the totals and the deadline index. Returns its part of the fingerprint.
+    fn count_in(&self, entry: &Entry) -> u64 {
         if entry.ends != NEVER {
             *self.deadlines().entry((entry.ends, entry.hash)).or_default() += 1;
         }
         if entry.is_gone {
             self.gone.fetch_add(entry.size(), Relaxed);
-            return;
+            return 0;
         }
-        shard.toggle_print(entry);
         self.count.fetch_add(1, Relaxed);
         self.bytes.fetch_add(entry.size(), Relaxed);
+        entry.print()
     }
 
-    /// Removes an entry from the totals and its leaf's fingerprint.
-    fn count_out(&self, shard: &mut Shard, entry: &Entry) {
+    /// Removes an entry from the totals. Returns its part of the fingerprint.
+    fn count_out(&self, entry: &Entry) -> u64 {
         if entry.is_gone {
             self.gone.fetch_sub(entry.size(), Relaxed);
-            return;
+            return 0;
         }
-        shard.toggle_print(entry);
         self.count.fetch_sub(1, Relaxed);
         self.bytes.fetch_sub(entry.size(), Relaxed);
+        entry.print()
     }
 
     /// Removes an entry from the deadline index.

@@ -138,9 +138,15 @@ impl Round {
     }
 
     /// Returns how long ago the request for values that `answers` responds to was sent.
-    pub(super) fn elapsed(&self, answers: Answers, now: Instant) -> Duration {
+    ///
+    /// The timeout follows twice that time. Otherwise a busy replica would be asked for every
+    /// range several times, and become busier still.
+    pub(super) fn measure(&mut self, answers: Answers, now: Instant) -> Duration {
         let asked = self.asked.get(self.question.wrapping_sub(answers.question) as usize);
-        asked.map_or(Duration::MAX, |&at| now.saturating_since(at))
+        let elapsed = asked.map_or(Duration::MAX, |&at| now.saturating_since(at));
+        let decayed = (self.patience * 15 / 16).max(PATIENCE_MIN);
+        self.patience = decayed.max(elapsed.saturating_mul(2).min(PATIENCE_MAX));
+        elapsed
     }
 
     /// Whether what the other had seen of these hashes is reflected here already.

@@ -109,12 +109,12 @@ impl Holding {
                 round.prints(group, &prints, &self.space.map) && !round.is_rechecking()
             }
             Says::Values { answers, hashes, entries, .. } if round.takes_values() => {
-                let is_late = round.elapsed(answers, now) > late_after;
+                let is_late = round.measure(answers, now) > late_after;
                 self.take_over(node, hashes, &entries, (is_late, answers.is_unverified), now);
                 self.round.as_ref().is_some_and(|round| round.goes_on(answers))
             }
             Says::Part { answers, hash, print, offset, whole, bytes, .. } => {
-                if offset == 0 && round.elapsed(answers, now) > late_after {
+                if round.measure(answers, now) > late_after && offset == 0 {
                     self.late_part = Some(hash);
                 }
                 let (place, part) = ((hash, print), (offset as usize, whole as usize));

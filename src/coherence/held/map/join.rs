@@ -38,8 +38,20 @@ impl Map {
         let mut rest = theirs;
         for hash in hashes {
             let theirs;
-            (theirs, rest) = rest.split_at(rest.partition_point(|entry| entry.hash == hash));
+            (theirs, rest) = rest.split_at(rest.iter().take_while(|e| e.hash == hash).count());
             self.edit(hash, |bucket| {
+                // Most entries of a large transfer are new, or already here.
+                match (bucket.as_slice(), theirs) {
+                    ([], [new])
+                        if !seen.contains(new.dot()) && new.stamp.version > self.cleared() =>
+                    {
+                        self.remember(new);
+                        changed(Joined::Adopted(new));
+                        return bucket.push(new.clone());
+                    }
+                    ([old], [new]) if old.dot() == new.dot() && old.ends <= new.ends => return,
+                    _ => {}
+                }
                 let mine = mem::take(bucket);
                 *bucket = merge(&mine, theirs, seen, shown);
                 bucket.retain(|entry| entry.stamp.version > self.cleared());

@@ -3,6 +3,8 @@
 //! An insertion moves the entries of one chunk only, even when all entries have adjacent hashes,
 //! as the fields of a large map do. An empty shard allocates nothing.
 
+use std::ops::Range;
+
 use super::{Bucket, Entry, LEAVES_PER_SHARD, leaf_of};
 
 /// A chunk is split when it reaches this many entries: 3 KiB to move at most.
@@ -23,7 +25,29 @@ struct Chunk {
     entries: Vec<Entry>,
 }
 
+/// Where the entries with one hash are, or would be inserted.
+#[derive(Debug)]
+pub(super) struct Position {
+    chunk: usize,
+    entries: Range<usize>,
+}
+
 impl Shard {
+    pub(super) fn locate(&self, hash: u64) -> Position {
+        let chunk = self.chunk_of(hash);
+        let entries = self.chunks.get(chunk).map_or(&[][..], |chunk| &chunk.entries);
+        let from = entries.partition_point(|entry| entry.hash < hash);
+        let mut to = from;
+        while to < entries.len() && entries[to].hash == hash {
+            to += 1;
+        }
+        Position { chunk, entries: from..to }
+    }
+
+    pub(super) fn bucket(&self, at: &Position) -> &[Entry] {
+        self.chunks.get(at.chunk).map_or(&[], |chunk| &chunk.entries[at.entries.clone()])
+    }
+
     /// Returns the entries with hashes in `lo..=hi`.
     pub(super) fn range(&self, (lo, hi): (u64, u64)) -> impl Iterator<Item = &Entry> {
         let at = self.chunk_of(lo);
@@ -37,19 +61,28 @@ impl Shard {
         (self.entries_from(at, hash), self.chunks.get(at + 1).map(|chunk| chunk.first))
     }
 
-    /// Replaces the entries with a hash.
-    pub(super) fn replace(&mut self, hash: u64, bucket: Bucket) {
+    /// Replaces the entries with a hash, and changes their leaf's fingerprint by `print`.
+    pub(super) fn replace(
+        &mut self,
+        hash: u64,
+        position: Position,
+        mut bucket: Bucket,
+        print: u64,
+    ) {
+        let prints = self.prints.get_or_insert_with(|| Box::new([0; LEAVES_PER_SHARD]));
+        prints[leaf_of(hash) % LEAVES_PER_SHARD] ^= print;
         if self.chunks.is_empty() {
-            if bucket.is_empty() {
-                return;
-            }
             self.chunks.push(Chunk::default());
         }
-        let at = self.chunk_of(hash);
+        let Position { chunk: at, entries: old } = position;
         let entries = &mut self.chunks[at].entries;
-        let from = entries.partition_point(|entry| entry.hash < hash);
-        let count = entries[from..].iter().take_while(|entry| entry.hash == hash).count();
-        entries.splice(from..from + count, bucket);
+        if old.len() == bucket.len() {
+            entries[old].swap_with_slice(&mut bucket);
+        } else if old.is_empty() && bucket.len() == 1 {
+            entries.insert(old.start, bucket.swap_remove(0));
+        } else {
+            entries.splice(old, bucket);
+        }
         if entries.len() >= CHUNK_ENTRIES_MAX {
             let middle = entries[entries.len() / 2].hash;
             let half = entries.partition_point(|entry| entry.hash < middle);
@@ -66,19 +99,13 @@ impl Shard {
         }
     }
 
-    /// Removes and returns all entries, in order.
-    pub(super) fn take_entries(&mut self) -> Vec<Entry> {
-        self.chunks.drain(..).flat_map(|chunk| chunk.entries).collect()
+    /// Returns all entries, in order.
+    pub(super) fn into_entries(self) -> Vec<Entry> {
+        self.chunks.into_iter().flat_map(|chunk| chunk.entries).collect()
     }
 
     pub(super) fn prints(&self) -> [u64; LEAVES_PER_SHARD] {
         self.prints.as_deref().copied().unwrap_or([0; LEAVES_PER_SHARD])
-    }
-
-    /// Adds an entry to its leaf's fingerprint, or removes it again.
-    pub(super) fn toggle_print(&mut self, entry: &Entry) {
-        let prints = self.prints.get_or_insert_with(|| Box::new([0; LEAVES_PER_SHARD]));
-        prints[leaf_of(entry.hash) % LEAVES_PER_SHARD] ^= entry.print();
     }
 
     fn chunk_of(&self, hash: u64) -> usize {
