@@ -1,5 +1,7 @@
 //! Snapshots restored into the wrong namespace, and snapshots of format version 2.
 
+#![expect(clippy::unwrap_used, reason = "test helpers")]
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
