@@ -216,13 +216,14 @@ async fn sweep_on_a_silent_connection_yields_to_a_write() {
     written.expect("the write gets a new connection");
 }
 
+/// Programs written for earlier releases rely on both.
 #[test]
-fn setup_errors_state_their_cause_once() {
+fn setup_errors_have_their_cause_in_message_and_source() {
     let cause = || std::io::Error::other("the cause");
     let table = || TableError::from(sqlx::Error::from(cause()));
     let redis = PresetError::from(::redis::RedisError::from(cause()));
     for error in [anyhow::Error::new(table()), PresetError::from(table()).into(), redis.into()] {
         assert!(error.to_string().contains("the cause"), "{error}");
-        assert_eq!(format!("{error:#}").matches("the cause").count(), 1, "{error:#}");
+        assert!(error.chain().skip(1).any(|source| source.to_string().contains("the cause")));
     }
 }
