@@ -27,7 +27,7 @@ const FRAME_BYTES: u64 = 4 + 8;
 
 /// One kind of file.
 pub(super) struct Format {
-    /// What error messages call it.
+    /// The name of the format in error messages.
     pub(super) name: &'static str,
     pub(super) magic: &'static [u8],
     /// The block type of the trailer.

@@ -14,7 +14,7 @@ use weft_proto::time::Now;
 
 use super::registry::Registry;
 
-/// What a peer knows about the completeness of its member list.
+/// Tracks whether this peer's member list may be incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Discovered {
     /// Seeds that have not answered since this process started, or have never resolved.

@@ -54,7 +54,7 @@ pub(super) fn resolve(
     let exists_only_here = !intended.as_ref().is_ok_and(|path| path.exists());
     let keep = match kind {
         PathKind::File => exists_only_here,
-        // Nobody creates an empty directory named `~` on purpose.
+        // An empty directory literally named `~` is a mistake of an earlier run, not a choice.
         PathKind::SnapshotDirectory => has_snapshots(&literal) || (exists_only_here && !is_tilde),
     };
     if keep {
