@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the last release, and runs its agents with this checkout's in one mesh and across a
 # region link. Needs the repository's history. The tests are in
-# tests/process/loopback/mixed_versions.rs.
+# agent/tests/process/loopback/mixed_versions.rs.
 #
 # Exits with 0 if every invalidation and replicated value reached every agent.
 set -euo pipefail

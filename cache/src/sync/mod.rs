@@ -1,7 +1,7 @@
 //! Synchronisation primitives and background threads used by the cache.
 //!
 //! The cache imports its primitives only from here, so tests can substitute ones whose
-//! interleavings they control (`tests/interleave`, and `tests/orders` for the epoch). The
+//! interleavings they control (`cache/interleaved/tests`, and `cache/tests/orders` for the epoch). The
 //! submodules provide epoch-based reclamation (`epoch`), threads for application code (`foreign`,
 //! `drops`, `worker`), panic-safe wakers (`wakers`) and fork handling (`fork`).
 

@@ -4,11 +4,9 @@
 //! them. `.config/nextest.toml` lists the tests that must run alone.
 
 mod agents;
-#[path = "process/in_netns/mod.rs"]
 mod in_netns;
-#[path = "process/loopback/mod.rs"]
 mod loopback;
 mod netns;
+#[path = "../../../tests/support/ports.rs"]
 mod ports;
-#[path = "process/support.rs"]
 mod support;

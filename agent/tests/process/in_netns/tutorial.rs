@@ -10,8 +10,8 @@ use crate::agents::wait_until;
 use crate::netns::{Host, Net};
 use crate::support::{SOON, WEFT};
 
-const TUTORIAL: &str = include_str!("../../../docs/getting-started.md");
-const PROGRAM: &str = include_str!("../../../examples/tutorial.rs");
+const TUTORIAL: &str = include_str!("../../../../docs/getting-started.md");
+const PROGRAM: &str = include_str!("../../../../examples/tutorial.rs");
 
 /// Returns the language and the text of each code block.
 fn blocks() -> impl Iterator<Item = (&'static str, &'static str)> {

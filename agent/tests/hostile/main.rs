@@ -4,7 +4,6 @@
 //! The functions are `weft_agent::hostile`'s; libFuzzer's targets in `fuzz/` call the same. A long run:
 //! `WEFT_FUZZ_INPUTS=100000000 cargo test --release --test hostile -- --ignored --nocapture`.
 
-#[path = "hostile/engine.rs"]
 mod engine;
 
 use proptest::prelude::*;

@@ -121,7 +121,7 @@ fn figure(mesh: &Mesh, name: &str) -> f64 {
 
 #[tokio::test]
 async fn the_document_lists_each_figure() {
-    let document = include_str!("../../../docs/guide/stores.md");
+    let document = include_str!("../../../../docs/guide/stores.md");
     let (mesh, _store, _users) = open(|cache| cache).await;
     let families = mesh.metrics().families();
     let ours = families.iter().filter(|family| family.name.starts_with("weft_store"));

@@ -1,7 +1,7 @@
 //! What weak memory may make of the order in which removed memory is given back.
 //!
 //! The source is the very one that ships: `cache/src/sync/epoch.rs`, included once more, on atomics that
-//! go through every order the language allows (loom), where `tests/interleave.rs` takes each step as
+//! go through every order the language allows (loom), where `cache/interleaved/tests` takes each step as
 //! sequentially consistent and draws orders at random. Readers fence here, as they do where the
 //! system can't do it for them; a fence of the collector's on all threads orders no less.
 //!
@@ -35,7 +35,7 @@ mod sync {
 }
 
 #[expect(dead_code, unreachable_pub, reason = "the cache asks for more, and exports some")]
-#[path = "../cache/src/sync/epoch.rs"]
+#[path = "../src/sync/epoch.rs"]
 mod epoch;
 
 /// Two nodes, of which one is in the slot at a time.

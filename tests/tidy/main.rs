@@ -6,13 +6,9 @@
 
 use std::path::Path;
 
-#[path = "tidy/imports.rs"]
 mod imports;
-#[path = "tidy/planted.rs"]
 mod planted;
-#[path = "tidy/rules.rs"]
 mod rules;
-#[path = "tidy/source.rs"]
 mod source;
 
 use imports::{Module, Sees};

@@ -11,34 +11,19 @@
 //! Every step is taken as if it were sequentially consistent: what weak memory makes of an order that
 //! is too weak is not seen here.
 
-#[path = "interleave/canary.rs"]
 mod canary;
-#[path = "interleave/explore.rs"]
 mod explore;
 
-#[path = "interleave/drops.rs"]
 mod drops;
-#[path = "interleave/fencing.rs"]
 mod fencing;
-#[path = "interleave/flights.rs"]
 mod flights;
-#[path = "interleave/groups.rs"]
 mod groups;
-#[path = "interleave/leases.rs"]
 mod leases;
-#[path = "interleave/memory.rs"]
 mod memory;
-#[path = "interleave/pushes.rs"]
 mod pushes;
-#[path = "interleave/refreshes.rs"]
 mod refreshes;
-#[path = "interleave/restores.rs"]
 mod restores;
-#[path = "interleave/room.rs"]
 mod room;
-#[path = "interleave/stale.rs"]
 mod stale;
-#[path = "interleave/sweeping.rs"]
 mod sweeping;
-#[path = "interleave/writes.rs"]
 mod writes;

@@ -1,0 +1,21 @@
+//! Caches over stores, with the servers that they are made for.
+
+mod adapters;
+mod cluster;
+mod file;
+mod follow;
+mod follow_redis;
+mod followers;
+mod order;
+mod outage;
+#[path = "../../../tests/support/ports.rs"]
+mod ports;
+mod proxy;
+mod redis_connect;
+mod redis_errors;
+mod servers;
+mod sql_errors;
+mod sql_limits;
+mod sql_tables;
+mod suite;
+mod tls;
