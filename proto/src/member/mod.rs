@@ -6,7 +6,7 @@
 //!
 //! A member is identified by its *name*, and each process lifetime by its generation (`boot`). A
 //! generation that was declared down rejoins with a higher rejoin count (`bump`) and keeps its
-//! stream. Gossip about this peer's own name never reaches foca: `namesake` handles it first.
+//! stream. Gossip about this peer's own name never reaches foca: see `name_conflict`.
 //!
 //! This module does not detect record loss (see `repair`), authenticate packets (see `admit`), or
 //! carry data, because foca's broadcasts are slow and unreliable.
@@ -19,7 +19,7 @@ mod hello;
 mod identity;
 mod local_health;
 mod machine;
-mod namesake;
+mod name_conflict;
 mod outbox;
 mod own_identity;
 mod suspicion;

@@ -1,5 +1,5 @@
 //! Membership machines against each other in virtual time, and against bytes from anywhere.
 
-mod bytes;
 mod mesh;
+mod packets;
 mod scenarios;

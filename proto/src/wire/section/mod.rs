@@ -9,11 +9,11 @@
 //! reports) are handled as raw sections.
 
 mod batch;
+mod challenge;
 mod endings;
 mod freshness;
 mod heads;
 mod pulls;
-mod strangers;
 mod summary;
 
 use crate::error::DropReason;
@@ -21,13 +21,13 @@ use crate::id::{Boot, Origin, PeerId};
 use crate::wire::bytes::{Reader, Write};
 
 pub use self::batch::{BATCH_HEADER_BYTES_MAX, BatchHead, Fragment, Interval, Part, WholeBatch};
+pub use self::challenge::{Challenge, Cookie, Keys, Response};
 pub use self::endings::Endings;
 pub use self::freshness::{
     AGE_UNKNOWN, Class, Farewell, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
 pub use self::heads::{Ack, Digest, Head, Heads};
 pub use self::pulls::{Pull, Pulled, StreamRange};
-pub use self::strangers::{Challenge, Cookie, Keys, Response};
 pub use self::summary::Summary;
 
 /// Length of a section header, in bytes.
