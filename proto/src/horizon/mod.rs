@@ -16,10 +16,10 @@
 //!
 //! This module sends nothing itself, and knows only the length of the driver's queue.
 
-mod choose;
+mod aggregators;
+mod proofs;
 mod queries;
 mod reply;
-mod track;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,9 +34,9 @@ use crate::wire::section::{
     AGE_UNKNOWN, Class, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
 
-use self::choose::{keepers, part_of, parts_for, period_for, targets};
+use self::aggregators::{keepers, part_of, parts_for, period_for, targets};
+use self::proofs::Track;
 use self::queries::{OpenQueries, OpenQuery};
-use self::track::Track;
 
 pub use self::reply::Replies;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::choose::part_of;
+use super::aggregators::part_of;
 use super::{Horizon, Marks, Track, marks_of};
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{LISTED_MAX, LISTING_ENTRIES_MAX};

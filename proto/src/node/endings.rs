@@ -1,7 +1,6 @@
 //! Reporting and garbage collection of streams whose origins are gone.
 
-use super::Node;
-use super::receive::PacketSource;
+use super::{Node, PacketSource};
 use crate::admit::Standing;
 use crate::error::DropReason;
 use crate::event::FlushReason;

@@ -1,8 +1,7 @@
 //! Connects the node to the freshness watermark: routes requests and responses, reports membership
 //! and applied records, and preserves the ordering that freshness proofs depend on.
 
-use super::Node;
-use super::receive::PacketSource;
+use super::{Node, PacketSource};
 use crate::error::DropReason;
 use crate::horizon::HorizonView;
 use crate::id::{Origin, PeerName, Seq};

@@ -21,37 +21,36 @@
 //! Steps 4 to 7 must also follow other inputs, such as [`Node::set_seeds`], [`Node::leave`] and
 //! [`Node::send_directory`]. Tests can call [`Node::check_invariants`] at any time.
 
+mod acks;
 mod addresses;
-mod check;
-mod confirmations;
+mod challenge;
 mod control;
 mod endings;
-mod former;
+mod generations;
 mod history;
-mod holding;
 mod horizon;
-mod life;
+mod keys;
+mod lifecycle;
 mod members;
+mod misbehaviour;
+mod mtu;
 mod outputs;
-mod paths;
-mod pulls;
+mod pull_server;
 mod reassembly;
 mod receive;
 mod resume;
-mod strangers;
 mod transmit;
-mod trust;
 
 use std::net::SocketAddr;
 use std::slice;
 use std::time::Duration;
 
-use crate::admit::Gate;
+use crate::admit::{Gate, Standing};
 use crate::clock::hlc::HybridClock;
 use crate::error::DropReason;
-use crate::event::{Arrival, NodeConfig, NodeStats, Output, Queue};
+use crate::event::{Arrival, NodeConfig, NodeStats, Output, Queue, Via};
 use crate::horizon::Horizon;
-use crate::id::{Origin, PeerId, PeerName};
+use crate::id::{Origin, PeerId, PeerName, Seq};
 use crate::limits::{LOG_BYTES_MIN, PACKET_BYTES_MAX, PACKET_BYTES_SAFE};
 use crate::member::{Acquaintance, Identity, MemberState, Membership};
 use crate::repair::Repair;
@@ -61,23 +60,30 @@ use crate::stream::{LogConfig, StreamView, Streams};
 use crate::time::{Instant, Now};
 use crate::wire::batch::Batch;
 use crate::wire::note::Priority;
+use crate::wire::packet::{HEADER_BYTES, PRELUDE_BYTES};
 use crate::wire::record::Record;
 use crate::wire::seal::BodyBuffer;
+use crate::wire::section::SECTION_HEADER_BYTES;
 
 use self::addresses::Routes;
 use self::control::Control;
-use self::former::Former;
-use self::life::Life;
+use self::generations::Former;
+use self::keys::PeerKeys;
+use self::lifecycle::Life;
+use self::misbehaviour::Trust;
 use self::outputs::Outputs;
-use self::pulls::PullServer;
+use self::pull_server::PullServer;
 use self::reassembly::Reassembly;
 use self::resume::Resume;
-use self::strangers::PeerKeys;
 use self::transmit::Sending;
-use self::trust::Trust;
 
-pub use self::strangers::KeyRefusal;
+pub use self::keys::KeyRefusal;
 pub use crate::spread::Destination;
+
+/// Members up to which each is looked at, every so many packets: what is wrong between them stays wrong,
+/// and to look each time took a quarter of a simulated run.
+const MEMBERS_CHECKED: usize = 16;
+const CHECKED_EVERY: u64 = 16;
 
 /// The protocol state of one peer, without sockets, threads or caches.
 pub struct Node {
@@ -108,6 +114,16 @@ pub struct Node {
     driven_at: Instant,
     /// Datagrams were taken, and nothing was run since that may have become due by them.
     undriven: bool,
+}
+
+/// Who sent a packet, and how it came.
+#[derive(Clone, Copy)]
+struct PacketSource {
+    origin: Origin,
+    addr: SocketAddr,
+    via: Via,
+    bytes: usize,
+    standing: Standing,
 }
 
 impl std::fmt::Debug for Node {
@@ -284,6 +300,22 @@ impl Node {
         self.control.directory(to, bytes)
     }
 
+    /// Sends a best-effort message of at most [`holding_bytes_max`](Self::holding_bytes_max) bytes
+    /// to a peer's replicas.
+    ///
+    /// Returns `false` if the peer is not a live member or the send queue is full.
+    pub fn send_holding(&mut self, to: PeerId, bytes: &[u8]) -> bool {
+        let addr = self.spread.addr_of(to).filter(|_| bytes.len() <= self.holding_bytes_max(to));
+        addr.is_some_and(|addr| self.control.holding(addr, bytes))
+    }
+
+    /// Returns the largest replica message that the path to a peer can carry, in bytes.
+    #[must_use]
+    pub fn holding_bytes_max(&self, to: PeerId) -> usize {
+        let around = HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + self.gate.overhead();
+        (self.spread.packet_bytes_to(to) - around) & !7
+    }
+
     /// Reports that a queued record will not be published.
     pub const fn skip(&mut self, priority: Priority) {
         self.horizon.replies.took_one(priority);
@@ -420,7 +452,33 @@ impl Node {
         self.repair.open()
     }
 
-    // Internals.
+    /// Checks all invariants, and panics if one is violated. For tests and simulators.
+    ///
+    /// This walks the log and every member. Use [`Node::check_cheap_invariants`] after each step.
+    pub fn check_invariants(&self) {
+        self.membership.check_invariants();
+        self.spread.check_invariants();
+        self.gate.check_invariants();
+        self.streams.check_invariants();
+        self.horizon.check_invariants();
+        self.reassembly.check_invariants();
+        self.check_cheap_invariants();
+    }
+
+    /// Runs the checks of [`Node::check_invariants`] that cost less than handling one input at any
+    /// mesh size. In a small mesh, it occasionally checks everything except the log.
+    pub fn check_cheap_invariants(&self) {
+        let is_due = self.sending.packets.is_multiple_of(CHECKED_EVERY);
+        if is_due && self.spread.members().len() <= MEMBERS_CHECKED {
+            self.spread.check_invariants();
+            self.gate.check_invariants();
+        }
+        self.repair.check_invariants();
+        self.control.check_invariants();
+        self.pulls.check_invariants();
+        let head: Seq = self.streams.own_head().head;
+        assert_eq!(head.0, self.streams.marks(self.streams.own()).0.0, "own records are applied");
+    }
 
     fn refuse(&mut self, reason: DropReason) {
         self.stats.drops[reason as usize] += 1;

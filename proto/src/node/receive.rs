@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::Node;
-use super::strangers::Refused;
+use super::keys::Refused;
+use super::{Node, PacketSource};
 use crate::admit::Standing;
 use crate::error::DropReason;
 use crate::event::{Arrival, Output, Via};
@@ -39,16 +39,6 @@ const fn wants_word(section: &Section<'_>) -> bool {
         Kind::Heads => section.flags & Heads::ACK_WANTED != 0,
         _ => false,
     }
-}
-
-/// Who sent a packet, and how it came.
-#[derive(Clone, Copy)]
-pub(super) struct PacketSource {
-    pub(super) origin: Origin,
-    pub(super) addr: SocketAddr,
-    via: Via,
-    pub(super) bytes: usize,
-    pub(super) standing: Standing,
 }
 
 impl Node {
@@ -223,6 +213,17 @@ impl Node {
                 Ok(())
             }
         }
+    }
+
+    fn on_holding(&mut self, from: PacketSource, section: &Section<'_>) -> Result<(), DropReason> {
+        if from.standing != Standing::Proven || self.spread.addr_of(from.origin.peer).is_none() {
+            return Ok(());
+        }
+        if !self.outputs.has_room() {
+            return Err(DropReason::Backlog);
+        }
+        self.outputs.push(Output::Holding(from.origin, section.body.to_vec()));
+        Ok(())
     }
 
     fn on_swim(&mut self, now: Now, section: &Section<'_>) -> Result<(), DropReason> {

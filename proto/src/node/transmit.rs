@@ -7,21 +7,19 @@
 use std::time::Duration;
 
 use super::Node;
-use super::pulls::PullReply;
+use super::pull_server::{PULLED_BYTES_MAX, PullReply};
 use crate::event::Purpose;
-use crate::id::Origin;
 use crate::key::KeyId;
 use crate::limits::{
     DIRECTORY_BYTES_MAX, ENDINGS_MAX, HEADS_MAX, HOLDING_BYTES_LEAST, LISTING_ENTRIES_MAX,
-    PACKET_BYTES_LEAST, PULL_RANGES_MAX, SWIM_BYTES_MAX,
+    PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, PULL_RANGES_MAX, SUMMARY_WIRE_BYTES_LEAST,
+    SUMMARY_WIRE_BYTES_MAX, SWIM_BYTES_MAX,
 };
 use crate::spread::{Destination, Job};
 use crate::time::{Instant, Now};
 use crate::wire::packet::{self, HEADER_BYTES, Header, PRELUDE_BYTES};
 use crate::wire::seal::TAG_BYTES;
-use crate::wire::section::{
-    BatchHead, Fragment, Heads, Kind, Part, SECTION_HEADER_BYTES, WholeBatch,
-};
+use crate::wire::section::{Fragment, Heads, Kind, Part, SECTION_HEADER_BYTES};
 
 /// Heads are added to small packets this often: repair needs them within milliseconds, not each
 /// time.
@@ -34,7 +32,7 @@ const TRAILER_HEADS_MAX: usize = 8;
 const PART_BYTES: usize = 8;
 
 /// Bytes for content in the one section of a packet that every path carries.
-pub(super) const CONTENT_BYTES_LEAST: usize =
+const CONTENT_BYTES_LEAST: usize =
     PACKET_BYTES_LEAST - HEADER_BYTES - PRELUDE_BYTES - SECTION_HEADER_BYTES - TAG_BYTES;
 /// Everything that is no batch fits, but for the end of an answer to a pull: see `pulls`.
 const _: () = assert!(
@@ -45,6 +43,12 @@ const _: () = assert!(
         && DIRECTORY_BYTES_MAX <= CONTENT_BYTES_LEAST
         && HOLDING_BYTES_LEAST <= CONTENT_BYTES_LEAST
         && SWIM_BYTES_MAX <= CONTENT_BYTES_LEAST
+);
+
+const _: () = assert!(PULLED_BYTES_MAX + SUMMARY_WIRE_BYTES_LEAST <= CONTENT_BYTES_LEAST);
+const _: () = assert!(
+    PULLED_BYTES_MAX + SUMMARY_WIRE_BYTES_MAX
+        <= CONTENT_BYTES_LEAST + PACKET_BYTES_SAFE - PACKET_BYTES_LEAST
 );
 
 /// Where sending stands.
@@ -172,7 +176,7 @@ impl Node {
         }
         let header = self.open_packet(None, buf);
         self.stats.batch_packets += job.to.receivers();
-        put_batch(&job, self.streams.own(), buf);
+        job.put(self.streams.own(), buf);
         self.add_trailer(now, buf);
         self.close_packet(&header, buf);
         Some(job.to)
@@ -228,7 +232,7 @@ impl Node {
         let part = Part { offset: number(sent), whole: number(wire.len()) };
         let header = self.open_packet(None, buf);
         self.stats.batch_packets += job.to.receivers();
-        let fragment = Fragment { head: head_of(&job), part, bytes: &wire[sent..end] };
+        let fragment = Fragment { head: job.head(), part, bytes: &wire[sent..end] };
         fragment.put(self.streams.own(), buf);
         self.close_packet(&header, buf);
         let to = job.to.clone();
@@ -237,10 +241,6 @@ impl Node {
         }
         Some(to)
     }
-}
-
-pub(super) fn put_batch(job: &Job, own: Origin, buf: &mut Vec<u8>) {
-    WholeBatch { head: head_of(job), archive: &job.batch.wire }.put(own, buf);
 }
 
 /// What a section of our own making is for.
@@ -258,17 +258,5 @@ fn purpose(section: &[u8]) -> Purpose {
         Some(Kind::Probe | Kind::Probed) => Purpose::Path,
         Some(Kind::Holding) => Purpose::Holding,
         _ => Purpose::Other,
-    }
-}
-
-fn head_of(job: &Job) -> BatchHead {
-    BatchHead {
-        origin: job.origin,
-        first: job.batch.first,
-        count: job.batch.count,
-        base: job.batch.base,
-        raw_len: job.batch.raw_len,
-        form: job.batch.form,
-        interval: job.interval,
     }
 }

@@ -8,8 +8,8 @@
 //! for receivers with a small path MTU. Delivery is best-effort: `repair` recovers lost batches.
 
 mod acks;
-mod counts;
 mod mtu;
+mod multiset;
 mod send_window;
 mod tree;
 
@@ -27,7 +27,9 @@ use crate::time::Instant;
 use crate::wire::batch::{Batch, BatchBuilder};
 use crate::wire::packet::{HEADER_BYTES, PRELUDE_BYTES};
 use crate::wire::record::Record;
-use crate::wire::section::{BATCH_HEADER_BYTES_MAX, Interval, SECTION_HEADER_BYTES};
+use crate::wire::section::{
+    BATCH_HEADER_BYTES_MAX, BatchHead, Interval, SECTION_HEADER_BYTES, WholeBatch,
+};
 
 pub use self::acks::Acks;
 pub use self::mtu::{MtuProbe, PathFault};
@@ -77,6 +79,24 @@ pub struct Job {
 }
 
 impl Job {
+    /// Returns the header fields of the batch's section.
+    pub(crate) fn head(&self) -> BatchHead {
+        BatchHead {
+            origin: self.origin,
+            first: self.batch.first,
+            count: self.batch.count,
+            base: self.batch.base,
+            raw_len: self.batch.raw_len,
+            form: self.batch.form,
+            interval: self.interval,
+        }
+    }
+
+    /// Appends the unfragmented batch to a packet sent by `own`.
+    pub(crate) fn put(&self, own: Origin, buf: &mut Vec<u8>) {
+        WholeBatch { head: self.head(), archive: &self.batch.wire }.put(own, buf);
+    }
+
     /// Returns the largest archive that fits in one packet, in bytes.
     #[must_use]
     pub const fn archive_bytes_max(&self) -> usize {

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::counts::Counts;
+use super::multiset::Counts;
 use crate::id::PeerId;
 use crate::limits::{
     MTU_DOUBT_PAUSE, MTU_PROBE_EVERY, MTU_PROBE_RETRY, MTU_PROBE_TRIES, MTU_REST_BLOCKED_MAX,

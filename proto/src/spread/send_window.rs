@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::counts::Counts;
+use super::multiset::Counts;
 use crate::id::{PeerId, Seq};
 use crate::limits::{LAGGING_AFTER, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_BYTES_START};
 use crate::time::Instant;

@@ -9,7 +9,7 @@
 
 mod lifecycle;
 mod log;
-mod marks;
+mod positions;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use crate::wire::seal::BodyBuffer;
 use crate::wire::section::{Head, StreamRange};
 
 use self::log::Log;
-pub use self::marks::Marks;
+pub use self::positions::Marks;
 
 pub use self::lifecycle::OriginState;
 pub use self::log::LogConfig;

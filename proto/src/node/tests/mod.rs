@@ -3,14 +3,14 @@
 mod addresses;
 mod byzantine;
 mod counters;
+mod duplicate_names;
+mod encryption;
 mod endings;
 mod horizon;
 mod leave;
-mod names;
+mod mtu;
 mod net;
-mod paths;
 mod repair;
-mod sealed;
 
 use std::time::Duration;
 

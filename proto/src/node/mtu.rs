@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::Node;
-use super::receive::PacketSource;
+use super::{Node, PacketSource};
 use crate::id::PeerId;
 use crate::limits::{PACKET_BYTES_LEAST, PROBE_BYTES_LEAST};
 use crate::spread::{MtuProbe, PathFault};

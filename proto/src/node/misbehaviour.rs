@@ -7,8 +7,7 @@
 
 use std::net::SocketAddr;
 
-use super::Node;
-use super::receive::PacketSource;
+use super::{Node, PacketSource};
 use crate::admit::{Buckets, Quarantine, Rate};
 use crate::error::DropReason;
 use crate::id::{Origin, PeerId, Seq};

@@ -3,8 +3,7 @@
 
 use std::net::SocketAddr;
 
-use super::Node;
-use super::receive::PacketSource;
+use super::{Node, PacketSource};
 use crate::id::{Origin, PeerId, Seq};
 use crate::member::Identity;
 use crate::time::Now;

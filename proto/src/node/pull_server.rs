@@ -6,9 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-use super::Node;
-use super::receive::PacketSource;
-use super::transmit::{CONTENT_BYTES_LEAST, put_batch};
+use super::{Node, PacketSource};
 use crate::error::DropReason;
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{
@@ -23,12 +21,8 @@ use crate::time::{Instant, Now};
 use crate::wire::section::{Pull, Pulled, SECTION_HEADER_BYTES, StreamRange, Summary};
 
 /// The end of an answer: two full lists of ranges, and the fixed part of a summary before them.
-const PULLED_BYTES_MAX: usize = 8 + 2 * PULLED_RANGES_MAX * 32 + SECTION_HEADER_BYTES + 40;
-const _: () = assert!(PULLED_BYTES_MAX + SUMMARY_WIRE_BYTES_LEAST <= CONTENT_BYTES_LEAST);
-const _: () = assert!(
-    PULLED_BYTES_MAX + SUMMARY_WIRE_BYTES_MAX
-        <= CONTENT_BYTES_LEAST + PACKET_BYTES_SAFE - PACKET_BYTES_LEAST
-);
+pub(super) const PULLED_BYTES_MAX: usize =
+    8 + 2 * PULLED_RANGES_MAX * 32 + SECTION_HEADER_BYTES + 40;
 
 /// A part of an answer.
 #[derive(Debug)]
@@ -63,7 +57,7 @@ impl PullReply {
     /// Appends it to a packet of `own`.
     pub(super) fn put(&self, own: Origin, buf: &mut Vec<u8>) {
         match self {
-            Self::Batch(job) => put_batch(job, own, buf),
+            Self::Batch(job) => job.put(own, buf),
             Self::End(_, end, summary, _) => {
                 if let Some(summary) = summary {
                     summary.put(buf);
