@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::planted::Plant;
+use super::injected_bugs::Plant;
 use super::random_run::{self, Merged, Outcome, Plan};
 
 /// Where a planted bug shows only when records are gone: how long logs keep them.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::draw::Draw;
+use super::rng::Draw;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

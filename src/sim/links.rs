@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::draw::Draw;
+use super::rng::Draw;
 
 /// Network conditions that apply to all links between hosts.
 ///

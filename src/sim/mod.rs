@@ -32,26 +32,24 @@
 //! assert_eq!(users_b.get("ann"), None);
 //! ```
 
-mod applications;
 mod clock;
-mod draw;
 mod links;
+mod mesh_api;
+mod network;
 mod options;
 mod pair;
 mod process;
-mod wire;
+mod rng;
 mod world;
 
 #[cfg(feature = "planted")]
 pub mod campaign;
 #[cfg(feature = "planted")]
+mod checker;
+#[cfg(feature = "planted")]
 mod faults;
 #[cfg(feature = "planted")]
-mod judge;
-#[cfg(feature = "planted")]
-mod leases;
-#[cfg(feature = "planted")]
-mod planted;
+mod injected_bugs;
 #[cfg(feature = "planted")]
 pub mod random_run;
 #[cfg(all(feature = "planted", feature = "regions"))]
@@ -61,12 +59,12 @@ pub mod scale;
 #[cfg(all(test, feature = "planted"))]
 mod tests;
 
-pub use self::draw::Draw;
+#[cfg(feature = "planted")]
+pub use self::injected_bugs::Plant;
 pub use self::links::{Fate, Links};
 pub use self::options::{Note, PeerAt, StartOptions, Totals};
 pub use self::pair::Pair;
-#[cfg(feature = "planted")]
-pub use self::planted::Plant;
+pub use self::rng::Draw;
 pub use self::world::Sim;
 #[cfg(feature = "planted")]
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use weft_proto::limits::LOG_BYTES_DEFAULT;
 use weft_proto::member::MemberEvent;
 
 #[cfg(feature = "planted")]
-use super::planted::Plant;
+use super::injected_bugs::Plant;
 #[cfg(feature = "planted")]
 use weft_proto::event::Marks;
 

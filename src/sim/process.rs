@@ -13,10 +13,10 @@ use weft_proto::node::{Destination, Node};
 use weft_proto::time::Now;
 
 use super::clock::SharedClock;
-use super::options::{Note, PeerAt};
 #[cfg(feature = "planted")]
-use super::planted::Plant;
-use super::wire::Wire;
+use super::injected_bugs::Plant;
+use super::network::Wire;
+use super::options::{Note, PeerAt};
 use crate::coherence::{PublishQueue, Publisher, Registry};
 use crate::peer::{Driver, Event, Peer};
 #[cfg(feature = "planted")]

@@ -9,8 +9,8 @@ use std::time::Duration;
 use weft_proto::event::{NodeStats, Purpose};
 use weft_proto::member::{Acquaintance, Identity};
 
-use super::draw::Draw;
 use super::options::{PeerAt, StartOptions};
+use super::rng::Draw;
 use super::world::Sim;
 use crate::coherence::Cache;
 

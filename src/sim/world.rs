@@ -16,13 +16,13 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
 use super::clock::{Clock, SharedClock};
-use super::draw::Draw;
-use super::links::{Links, Network, nanos};
-use super::options::{Note, PeerAt, StartOptions, Totals};
 #[cfg(feature = "planted")]
-use super::planted::Plant;
+use super::injected_bugs::Plant;
+use super::links::{Links, Network, nanos};
+use super::network::{Event, Flight, Wire};
+use super::options::{Note, PeerAt, StartOptions, Totals};
 use super::process::Process;
-use super::wire::{Event, Flight, Wire};
+use super::rng::Draw;
 use crate::coherence::{Cache, CacheBuilder};
 
 /// The mesh that all simulated peers belong to.

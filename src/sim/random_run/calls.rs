@@ -18,9 +18,9 @@ use super::{Run, ZONES};
 use crate::coherence::{
     AckError, Acks, Behind, ConsistencyToken, LoadError, PublishError, ReplicatedError,
 };
-use crate::sim::judge::Says;
+use crate::sim::checker::Says;
+use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
-use crate::sim::planted::Plant;
 
 /// Tokens that applications remember; older ones are replaced.
 const TOKENS_MAX: usize = 8;

@@ -13,7 +13,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::Run;
 use super::calls::{Call, Does};
-use super::load::Act;
+use super::workload::Act;
 use crate::coherence::Replicated;
 use crate::sim::faults::FaultKind;
 use crate::sim::links::nanos;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::Run;
 use super::items::Item;
-use super::load::{Act, Begun, COMMIT, LOAD, Pending};
+use super::workload::{Act, Begun, COMMIT, LOAD, Pending};
 use crate::coherence::{GroupWrite, Reservation, Written};
-use crate::sim::judge::GROUPED;
+use crate::sim::checker::GROUPED;
 use crate::sim::options::PeerAt;
 
 /// Few, so that most are cached somewhere when they change.

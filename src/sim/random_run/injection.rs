@@ -6,10 +6,10 @@ use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_MAX};
 use weft_proto::time::SLEW_ONE_IN;
 
 use super::Run;
-use super::load::Act;
-use crate::sim::draw::Draw;
+use super::workload::Act;
 use crate::sim::faults::FaultKind;
 use crate::sim::options::PeerAt;
+use crate::sim::rng::Draw;
 
 /// Processes that always stay.
 const LEFT_AT_LEAST: usize = 3;

@@ -11,9 +11,9 @@ use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::record::RecordKind;
 
 use super::Run;
-use super::load::Act;
+use super::workload::Act;
 use crate::coherence::{Cache, EntryOptions, PublishError};
-use crate::sim::judge::GROUPED;
+use crate::sim::checker::GROUPED;
 use crate::sim::options::PeerAt;
 
 /// How long each lease lives: some end between two looks at a key, others outlive most faults.

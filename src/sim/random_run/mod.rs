@@ -24,19 +24,19 @@
 //! | `final_checks` | Healing and the directed checks at the end |
 
 mod calls;
+mod crdt;
 mod deadlines;
 mod final_checks;
 mod groups;
-mod holding;
 mod injection;
 mod items;
 mod leases;
-mod load;
-mod once;
 mod plan;
-mod restarts;
-mod sharing;
+mod replicated;
+mod single_flight;
+mod snapshots;
 mod watcher;
+mod workload;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -50,21 +50,21 @@ use weft_proto::rng::Rng;
 use weft_proto::time::Instant;
 
 use self::calls::{Call, HeldToken, Woken};
+pub use self::crdt::Merged;
+use self::crdt::Shared;
 use self::deadlines::Expiring;
 use self::items::{ASIDE, Contents, Item};
-use self::load::{Act, Pending};
-use self::once::{Once, Readings};
 pub use self::plan::{Outcome, Plan};
-use self::restarts::Saved;
-pub use self::sharing::Merged;
-use self::sharing::Shared;
+use self::single_flight::{Once, Readings};
+use self::snapshots::Saved;
 use self::watcher::Watcher;
-use super::draw::Draw;
+use self::workload::{Act, Pending};
+use super::checker::{Judge, key_text};
 use super::faults::FaultKind;
-use super::judge::{Judge, key_text};
+use super::injected_bugs::Plant;
 use super::links::nanos;
 use super::options::{Note, PeerAt, StartOptions};
-use super::planted::Plant;
+use super::rng::Draw;
 use super::world::{CLUSTER, Sim};
 use crate::coherence::{Cache, EntryOptions, Policy, Replicated};
 
@@ -193,7 +193,7 @@ impl Run {
         let mut run = Self {
             judge: Judge::new(groups::KEYS_END, hasher, namespace, bound),
             spelt: (0..groups::KEYS_END).map(key_text).collect(),
-            kept: (0..groups::KEYS_END).map(load::options_of).collect(),
+            kept: (0..groups::KEYS_END).map(workload::options_of).collect(),
             plan,
             sim,
             draw,

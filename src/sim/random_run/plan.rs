@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::sim::draw::Draw;
 use crate::sim::faults::{self, Fault, FaultKind};
-use crate::sim::planted::Plant;
+use crate::sim::injected_bugs::Plant;
 use crate::sim::random_run::Merged;
+use crate::sim::rng::Draw;
 
 /// How long load and faults last.
 pub(super) const LOAD_TIME: Duration = Duration::from_secs(18);

@@ -12,10 +12,10 @@ use std::time::Duration;
 use weft_proto::id::{Boot, KeyHasher, Origin, PeerId, Seq};
 
 use super::Run;
-use crate::sim::draw::Draw;
-use crate::sim::judge::Judge;
+use crate::sim::checker::Judge;
+use crate::sim::injected_bugs::Plant;
 use crate::sim::options::{Note, PeerAt};
-use crate::sim::planted::Plant;
+use crate::sim::rng::Draw;
 use crate::sim::world::Sim;
 use crate::watch::{
     Cursor, FlushCause, Flushes, Order, Unpacker, WatchBatch, WatchEvent, WatchFilter, read,

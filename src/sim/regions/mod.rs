@@ -5,16 +5,16 @@
 //! once, while faults are injected. After all faults are healed, no cache may contain a value that
 //! differs from the source.
 
-mod claims;
+mod faults;
+mod freshness;
 #[cfg(test)]
-mod claims_tests;
+mod freshness_tests;
 mod links;
 mod operations;
+mod replicated;
 mod scopes;
 #[cfg(test)]
 mod tests;
-mod trouble;
-mod values;
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -29,14 +29,14 @@ use weft_cache::BootTime;
 use weft_proto::id::Label;
 use weft_proto::wire::note::Priority;
 
+use self::faults::{Rates, Trouble, draw_clock_skew};
 use self::links::Link;
+use self::replicated::{Change, Compares};
 use self::scopes::{Astray, Scope};
-use self::trouble::{Rates, Trouble, draw_clock_skew};
-use self::values::{Change, Compares};
 use super::campaign::caught;
-use super::draw::Draw;
 use super::options::{Note, PeerAt, StartOptions};
 use super::random_run::QUEUE_AMPLE;
+use super::rng::Draw;
 use super::world::Sim;
 use crate::coherence::{Cache, Replicated, Reservation};
 use crate::region::{
@@ -234,7 +234,7 @@ impl Region {
         let at = self.sim.start_with(options);
         let process = &self.sim.processes[at.0];
         let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
-        let names = [NAMESPACE, values::NAMESPACE].map(ToOwned::to_owned);
+        let names = [NAMESPACE, replicated::NAMESPACE].map(ToOwned::to_owned);
         let mut carried = Carried::new(self.name.clone(), names.into(), publisher.hasher().clone());
         if versions_refused {
             carried.version_max = (self.sim.time_at(at).wall.as_millis() + 86_400_000) << 16;
@@ -249,7 +249,7 @@ impl Region {
             moments: Arc::default(),
             planted,
         });
-        self.carts.push(self.sim.replicated(at, values::NAMESPACE, values::HELD_BYTES));
+        self.carts.push(self.sim.replicated(at, replicated::NAMESPACE, replicated::HELD_BYTES));
         self.claims.push(Default::default());
         self.known.push([(BootTime::ZERO, Duration::ZERO); REGIONS_MAX]);
         // Some say which keys they mean, and some only their hashes.

@@ -39,7 +39,7 @@ enum Step {
 type Confirmed = (Vec<PeerAt>, bool);
 
 const fn namespace(is_about_values: bool) -> &'static str {
-    if is_about_values { values::NAMESPACE } else { NAMESPACE }
+    if is_about_values { replicated::NAMESPACE } else { NAMESPACE }
 }
 
 impl Inquired {

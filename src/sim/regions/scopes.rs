@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::id::{ClusterName, KeyHasher, Label};
 
 use super::{Region, World};
-use crate::sim::draw::Draw;
 use crate::sim::options::Note;
+use crate::sim::rng::Draw;
 use crate::sim::world::{CLUSTER, Sim};
 use crate::watch::Unpacker;
 

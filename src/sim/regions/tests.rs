@@ -3,7 +3,7 @@
 use futures_util::FutureExt as _;
 
 use super::*;
-use crate::sim::tests::holding::finish;
+use crate::sim::tests::replicated::finish;
 
 /// A gateway publishes a record, says that another region is fresh, and dies. Whether another peer takes its word.
 fn is_believed(is_record_lost: bool) -> bool {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::holding::{finish, get, holders, lists, set, sorted, write};
+use super::replicated::{finish, get, holders, lists, set, sorted, write};
 use crate::coherence::Replicated;
 use crate::sim::Sim;
 use crate::sim::faults::FaultKind;

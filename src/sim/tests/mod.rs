@@ -2,12 +2,12 @@
 
 mod backpressure;
 mod deadlines;
-pub(super) mod holding;
-mod planted;
+mod injected_bugs;
 mod replicas;
+pub(super) mod replicated;
 mod scenarios;
 mod snapshots;
-mod watching;
+mod watch;
 
 use std::time::Duration;
 

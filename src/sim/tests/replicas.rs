@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use weft_proto::rng::mix;
 
-use super::holding::{finish, finish_all, holders, set, write};
+use super::replicated::{finish, finish_all, holders, set, write};
 use crate::coherence::{AckError, ReplicatedError};
 use crate::sim::{PeerAt, Sim};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use weft_proto::id::KeyHasher;
 
-use super::holding::{finish, get, set, write};
+use super::replicated::{finish, get, set, write};
 use crate::coherence::{Replicated, ReplicatedError};
 use crate::sim::{PeerAt, Sim};
 

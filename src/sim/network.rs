@@ -11,10 +11,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use weft_proto::event::Via;
 use weft_proto::node::Destination;
 
-use super::draw::Draw;
 use super::links::{Network, nanos};
 use super::options::Totals;
 use super::process::Datagram;
+use super::rng::Draw;
 
 /// The port of every host.
 const PORT: u16 = 7_946;

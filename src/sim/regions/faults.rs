@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::{Region, World};
-use crate::sim::draw::Draw;
 use crate::sim::options::PeerAt;
+use crate::sim::rng::Draw;
 
 /// Chances in each tick, where such a thing happens at all: in half of the worlds, each by itself. What happens everywhere hides the rest.
 const DEATHS: f64 = 0.000_7;

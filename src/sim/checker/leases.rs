@@ -11,8 +11,8 @@ use weft_proto::wire::batch::Records;
 use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::record::RecordKind;
 
-use super::options::{Note, PeerAt};
-use super::world::Sim;
+use crate::sim::options::{Note, PeerAt};
+use crate::sim::world::Sim;
 
 /// A lease at one peer, from when it began there, or began anew.
 #[derive(Clone, Copy, Debug)]
@@ -25,11 +25,11 @@ struct Life {
 
 /// See the module. Leases that were revoked are not here.
 #[derive(Debug, Default)]
-pub(super) struct Leases(BTreeMap<(PeerAt, Vec<u8>), Life>);
+pub(in crate::sim) struct Leases(BTreeMap<(PeerAt, Vec<u8>), Life>);
 
 impl Leases {
     /// A record about a lease takes effect at a peer.
-    pub(super) fn arrived(&mut self, sim: &Sim, at: PeerAt, lease: LeaseRecord<'_>) {
+    pub(in crate::sim) fn arrived(&mut self, sim: &Sim, at: PeerAt, lease: LeaseRecord<'_>) {
         let (now, place) = (sim.now(), (at, lease.name.to_vec()));
         if lease.lifetime_ms == 0 {
             self.0.remove(&place);
@@ -44,7 +44,7 @@ impl Leases {
         life.until = life.until.max(until);
     }
 
-    pub(super) fn note(&mut self, sim: &Sim, note: &Note) {
+    pub(in crate::sim) fn note(&mut self, sim: &Sim, note: &Note) {
         let Note::Applied(at, arrival) = note else { return };
         arrival.body.for_each_run(|run| {
             if let (RecordKind::Lease, Records::Texts(texts)) = (run.kind, run.records) {
@@ -55,7 +55,7 @@ impl Leases {
     }
 
     /// What is wrong when a peer returns something that hangs on a lease, and was stored `since`.
-    pub(super) fn complaint(
+    pub(in crate::sim) fn complaint(
         &self,
         sim: &Sim,
         at: PeerAt,

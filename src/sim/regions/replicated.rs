@@ -15,8 +15,8 @@ use std::time::Duration;
 use super::{DELAYS, Link, Size, World};
 use crate::coherence::{Publisher, Registry, ReplicatedError, answer};
 use crate::region::{Compared, OtherSide};
-use crate::sim::draw::Draw;
 use crate::sim::options::PeerAt;
+use crate::sim::rng::Draw;
 
 pub(super) const NAMESPACE: &str = "carts";
 pub(super) const HELD_BYTES: usize = 64 << 20;

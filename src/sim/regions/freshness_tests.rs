@@ -3,7 +3,7 @@
 use super::tests::{FROM, SECOND, TO};
 use super::*;
 use crate::coherence::{Raw, ReplicatedBuilder, ReplicatedWrite};
-use crate::sim::tests::holding::finish;
+use crate::sim::tests::replicated::finish;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The application peer that writes, in a region of two gateways and one application.
@@ -77,7 +77,7 @@ impl World {
         self.run_for(SECOND);
         let Region { sim, carts, .. } = &mut self.regions[region];
         let open = |builder| set_up(builder).begin().unwrap();
-        carts.extend((0..peers).map(|at| sim.hold(PeerAt(at), values::NAMESPACE, Raw, open)));
+        carts.extend((0..peers).map(|at| sim.hold(PeerAt(at), replicated::NAMESPACE, Raw, open)));
         self.run_for(4 * SECOND);
     }
 

@@ -18,11 +18,11 @@ use super::items::Item;
 use super::leases::hang;
 use super::{NAMESPACE, Run, groups};
 use crate::coherence::{EntryOptions, GroupWrite, PublishError, Reservation, Write, Written};
+use crate::sim::checker::{GROUPED, Says, key_text};
 use crate::sim::faults::FaultKind;
-use crate::sim::judge::{GROUPED, Says, key_text};
+use crate::sim::injected_bugs::Plant;
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
-use crate::sim::planted::Plant;
 
 /// How often each cache is saved.
 const SAVES: usize = 4;

@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::Run;
 use super::calls::{Call, Does, Reading};
 use super::items::{Item, Items};
-use super::load::{Act, Begun, LOAD, Pending};
+use super::workload::{Act, Begun, LOAD, Pending};
 use crate::coherence::{Answer, Asked, Cache, FetchError, LoadError, Others};
+use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
-use crate::sim::planted::Plant;
 
 /// Looks at the source that begin now: where, of which key, and who waits.
 #[derive(Default)]

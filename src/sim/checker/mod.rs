@@ -9,11 +9,12 @@
 //! when a peer that survives has applied or issued it, and another neither applied it nor flushed
 //! after it was published.
 
-mod bound;
 mod confirmations;
+pub(super) mod crdt;
 mod flushes;
-pub(super) mod held;
-pub(super) mod shares;
+pub(super) mod leases;
+pub(super) mod replicated;
+mod staleness;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -27,10 +28,10 @@ use weft_proto::wire::batch::Records;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::{RecordKind, split_message};
 
-use self::bound::Replaced;
-use self::held::HeldValues;
-use self::shares::SharedValues;
-use super::leases::Leases;
+use self::crdt::SharedValues;
+use self::leases::Leases;
+use self::replicated::HeldValues;
+use self::staleness::Replaced;
 use super::options::{Note, PeerAt};
 use super::world::Sim;
 

@@ -3,7 +3,7 @@
 use std::slice;
 use std::time::Duration;
 
-use super::holding::{get, set, write};
+use super::replicated::{get, set, write};
 use crate::coherence::Replicated;
 use crate::sim::{Note, PeerAt, Plant, Sim, StartOptions};
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::Run;
 use super::calls::{Call, Does};
-use super::load::Act;
+use super::workload::Act;
 use crate::coherence::{Codec, CodecError, Raw, Replicated, ReplicatedBuilder, ReplicatedMaps};
-use crate::sim::judge::shares::{NAMESPACE, numbers_in};
+use crate::sim::checker::crdt::{NAMESPACE, numbers_in};
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::id::Origin;
 use weft_proto::wire::value::{RecordRange, ValueChange, ValueRecord};
 
-use super::held::Texts;
+use super::replicated::Texts;
 use crate::sim::options::{Note, PeerAt};
 
 /// The namespace of merged values.
