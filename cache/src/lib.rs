@@ -39,39 +39,32 @@
 
 mod clock;
 mod entry;
+mod counters;
+mod error;
 mod fence;
 pub mod flight;
 mod ghost;
-mod given;
-mod group;
 mod horizon;
 mod lease;
-mod lookup;
 mod meta;
 mod pattern;
 mod policy;
-mod push;
 #[expect(
     unsafe_code,
     reason = "entries in memory that readers share without locks; the only such place"
 )]
 mod raw;
 mod removal;
-mod restore;
 mod scan;
 mod settings;
 mod shard;
-mod stale;
 mod stats;
 mod store;
-mod stripes;
-mod sweep;
 #[cfg(not(feature = "interleaved"))]
 pub mod sync;
 #[cfg(feature = "interleaved")]
 #[path = "interleaved.rs"]
 pub mod sync;
-mod unswept;
 
 pub use clock::TimeSource;
 pub use entry::Entry;

@@ -1,8 +1,8 @@
 //! Incremental, cursor-based iteration over a store.
 
-use super::entry::Entry;
-use super::raw::SLOTS;
-use super::store::{Store, lock};
+use crate::entry::Entry;
+use crate::raw::SLOTS;
+use super::{Store, lock};
 use crate::sync::pin;
 
 /// Buckets that are looked at under one guard: some hundred entries.

@@ -20,11 +20,11 @@ use std::sync::Arc;
 use weft_proto::id::KeyHash;
 
 mod shared_future;
-mod waits;
+mod deadlock;
 
 use self::shared_future::{SharedFuture, WeakSharedFuture};
-use self::waits::LoadId;
-pub use self::waits::{Recursive, Wait};
+use self::deadlock::LoadId;
+pub use self::deadlock::{Recursive, Wait};
 use crate::sync::{Mutex, MutexGuard, PoisonError, quietly, thread_local};
 use crate::{Held, Store, Ticket};
 

@@ -15,7 +15,7 @@ use crate::sync::atomic::AtomicU32;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::quietly;
 
-use super::super::clock::Tick;
+use crate::clock::Tick;
 
 /// Bits of the lengths' word that hold the key's, those that count tags, and the others, which number the policy.
 const KEY_LEN_BITS: u32 = 17;

@@ -14,7 +14,7 @@ use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::{Guard, Home, INTERLEAVED, SegQueue, drop_later, quietly, stores_leaving};
 
-use super::super::removal::{Listener, Removal, RemovalCause};
+use crate::removal::{Listener, Removal, RemovalCause};
 use super::node::{Fresh, Node};
 
 /// Nodes that wait together: the more, the less each costs; what waits is memory, 64 shards of it.

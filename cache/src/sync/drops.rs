@@ -1,5 +1,5 @@
 //! The drop thread, which runs the destructors of application values. See
-//! [`foreign`](super::foreign).
+//! [`executor`](super::executor).
 //!
 //! Callers are responsible for bounding its queue. See `Garbage` in `raw`.
 
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use super::foreign::{DROPS, contain};
+use super::executor::{DROPS, contain};
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 /// Whole stores that wait.

@@ -13,7 +13,7 @@ use super::atomic::AtomicU32;
 use super::atomic::Ordering::Relaxed;
 use super::drops::forget_stores;
 use super::epoch::Stopped;
-use super::foreign::{DECODES, DROPS, ForeignHeld, LOG};
+use super::executor::{DECODES, DROPS, ForeignHeld, LOG};
 use super::{COLLECTOR, FENCES, Fences, MutexGuard, PoisonError, own_slot};
 
 /// Forks from the first process to this one.

@@ -2,12 +2,12 @@
 //!
 //! The cache imports its primitives only from here, so tests can substitute ones whose
 //! interleavings they control (`cache/interleaved/tests`, and `cache/tests/orders` for the epoch). The
-//! submodules provide epoch-based reclamation (`epoch`), threads for application code (`foreign`,
+//! submodules provide epoch-based reclamation (`epoch`), threads for application code (`executor`,
 //! `drops`, `worker`), panic-safe wakers (`wakers`) and fork handling (`fork`).
 
 mod drops;
 mod epoch;
-mod foreign;
+mod executor;
 mod fork;
 mod wakers;
 mod worker;
@@ -27,7 +27,7 @@ use epoch::{Collector, Slot};
 
 pub use drops::{drop_later, drop_store_later, drops_state, quietly, stores_leaving};
 pub use epoch::Guard;
-pub use foreign::{DECODES, LOG, ask_again_for_threads, contain};
+pub use executor::{DECODES, LOG, ask_again_for_threads, contain};
 pub use fork::{Home, after_fork, before_fork, forked};
 pub use wakers::{contained, woken};
 pub use worker::Worker;

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
-use super::foreign::contain;
+use super::executor::contain;
 
 /// The application's waker, until it is dropped, which may run its code too.
 struct Contained(Option<Waker>);

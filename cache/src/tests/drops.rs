@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use super::super::{EntryMeta, Settings, Store, TimeSource};
+use crate::{EntryMeta, Settings, Store, TimeSource};
 use super::{Plain, apart, store};
 
 /// Takes a lock as it is dropped, if it has one.

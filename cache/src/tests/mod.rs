@@ -10,10 +10,10 @@ use weft_proto::shards::ShardSet;
 
 use super::{EntryMeta, NotStored, Pattern, Settings, Store, Ticket, TimeSource};
 
-mod beside;
-mod bounds;
+mod bulk_invalidation;
+mod capacity;
 mod drops;
-mod lifetime;
+mod expiry;
 mod model;
 mod patterns;
 mod policy;

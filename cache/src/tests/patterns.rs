@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::super::{InvalidPattern, Pattern};
+use crate::{InvalidPattern, Pattern};
 use super::*;
 
 /// The plain definition, which takes exponential time.

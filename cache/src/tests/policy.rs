@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::{KeyPolicy, Times};
-use super::lifetime::store;
+use crate::{KeyPolicy, Times};
+use super::expiry::store;
 use super::{Plain, apart};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::super::{EntryMeta, Settings, Store};
-use super::lifetime;
+use crate::{EntryMeta, Settings, Store};
+use super::expiry;
 use super::{Plain, apart};
 
 /// A version, and something that tells values apart.
 type Value = (u64, char);
 
-fn versioned(change: impl FnOnce(&mut Settings<Value>)) -> (lifetime::Hand, Store<Value>) {
-    lifetime::store(|settings| {
+fn versioned(change: impl FnOnce(&mut Settings<Value>)) -> (expiry::Hand, Store<Value>) {
+    expiry::store(|settings| {
         settings.version_of = Some(|value: &Value| value.0);
         change(settings);
     })

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use super::super::{RemovalCause, Store};
-use super::lifetime::{self, Hand};
+use crate::{RemovalCause, Store};
+use super::expiry::{self, Hand};
 use super::{Plain, apart};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -14,7 +14,7 @@ type Told = Receiver<(Vec<u8>, u32, RemovalCause)>;
 
 fn listened(capacity: usize) -> (Hand, Store<u32>, Told) {
     let (tell, told) = mpsc::sync_channel(1_000);
-    let (hand, store) = lifetime::store(|settings| {
+    let (hand, store) = expiry::store(|settings| {
         settings.capacity = capacity;
         settings.ttl = Some(Duration::from_secs(60));
         settings.listener = Some(Box::new(move |removal| {
@@ -67,7 +67,7 @@ fn what_makes_room_is_told_of() {
 
 #[test]
 fn a_scan_shows_each_entry_once_and_no_dead_one() {
-    let (hand, store) = lifetime::store(|settings| settings.capacity = 100_000);
+    let (hand, store) = expiry::store(|settings| settings.capacity = 100_000);
     for number in 0..5_000_u32 {
         store.put(apart(number.into()), &number.to_le_bytes(), number);
     }

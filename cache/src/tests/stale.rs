@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::super::{Pattern, Settings, Store};
-use super::lifetime::{Hand, store};
+use crate::{Pattern, Settings, Store};
+use super::expiry::{Hand, store};
 use super::{EntryMeta, Plain, apart};
 
 const HOUR: Duration = Duration::from_secs(3_600);

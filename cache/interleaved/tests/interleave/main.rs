@@ -23,7 +23,7 @@ mod memory;
 mod pushes;
 mod refreshes;
 mod restores;
-mod room;
+mod eviction;
 mod stale;
 mod sweeping;
 mod writes;

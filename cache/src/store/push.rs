@@ -10,11 +10,11 @@ use std::cmp::Ordering::{Greater, Less};
 
 use weft_proto::id::KeyHash;
 
-use super::clock::Tick;
-use super::fence::Ticket;
-use super::given::{Given, NotStored};
-use super::raw::{Fresh, Header};
-use super::store::Store;
+use crate::clock::Tick;
+use crate::fence::Ticket;
+use super::ownership::{Given, NotStored};
+use crate::raw::{Fresh, Header};
+use super::Store;
 
 /// Permission to store a pushed value in place of the older value that was removed.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     ///
     /// A newer cached value stays, and any other is removed. Returns a [`Replacement`] if the
     /// removed value was older and had no tags. Without
-    /// [`version_of`](super::Settings::version_of), the entry is always removed.
+    /// [`version_of`](crate::Settings::version_of), the entry is always removed.
     pub fn outdate(&self, hash: KeyHash, key: &[u8], version: u64) -> Option<Replacement> {
         let Some(version_of) = self.settings.version_of.filter(|_| self.is_here()) else {
             self.remove(hash);

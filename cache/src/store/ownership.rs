@@ -11,9 +11,9 @@ use std::any::TypeId;
 use std::mem::{self, needs_drop};
 use std::sync::Arc;
 
-use super::raw::{Bucket, Fresh, Garbage, STORES_LEAVING_MAX, Zeroed};
-use super::settings::Weigher;
-use super::store::{Shards, Store, lock};
+use crate::raw::{Bucket, Fresh, Garbage, STORES_LEAVING_MAX, Zeroed};
+use crate::settings::Weigher;
+use super::{Shards, Store, lock};
 use crate::sync::{ask_again_for_threads, drop_store_later, quietly, stores_leaving};
 
 /// Returns `true` if dropping a `V` may run application code.
@@ -50,7 +50,7 @@ pub enum NotStored {
     },
     /// An invalidation or another write arrived after the load or write began.
     Overtaken,
-    /// The entry has more than [`TAGS_MAX`](super::TAGS_MAX) tags.
+    /// The entry has more than [`TAGS_MAX`](crate::TAGS_MAX) tags.
     TooManyTags {
         /// The number of tags.
         tags: usize,

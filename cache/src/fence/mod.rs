@@ -23,6 +23,8 @@
 //! sweep makes the comparison unnecessary. Loads are matched by bucket, so a collision between two
 //! keys or tags causes a rejected fill, never a stale hit.
 
+mod pending;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,10 +32,10 @@ use crossbeam::utils::CachePadded;
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{SHARDS, ShardSet, shard_of};
 
-use super::pattern::Pattern;
-use super::raw::{NoMemory, NodeRef, Zeroed, prefetch};
-use super::restore::Noted;
-use super::unswept::{Full, Unswept};
+use crate::pattern::Pattern;
+use crate::raw::{NoMemory, NodeRef, Zeroed, prefetch};
+use crate::restore::Noted;
+use pending::{Full, Unswept};
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use crate::sync::{Home, INTERLEAVED, Mutex, MutexGuard, PoisonError};
@@ -268,12 +270,12 @@ impl Fence {
         }
     }
 
-    /// See [`CacheStats::overflows`](super::CacheStats::overflows).
+    /// See [`CacheStats::overflows`](crate::CacheStats::overflows).
     pub(super) fn overflows(&self) -> u64 {
         self.overflows.load(Relaxed)
     }
 
-    /// See [`CacheStats::patterns_widened`](super::CacheStats::patterns_widened).
+    /// See [`CacheStats::patterns_widened`](crate::CacheStats::patterns_widened).
     pub(super) fn patterns_widened(&self) -> u64 {
         self.patterns_widened.load(Relaxed)
     }

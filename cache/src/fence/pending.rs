@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Bound::{Included, Unbounded};
 
-use super::pattern::Pattern;
+use crate::pattern::Pattern;
 use crate::sync::INTERLEAVED;
 
 /// Tags that wait for a sweep, at most: some 20 MiB. A sweep of a million entries takes a fifth of a

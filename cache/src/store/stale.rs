@@ -14,13 +14,13 @@
 use weft_proto::id::KeyHash;
 use weft_proto::shards::ShardSet;
 
-use super::clock::Tick;
-use super::entry::Entry;
-use super::fence::{self, Fence};
-use super::pattern::Pattern;
-use super::raw::NodeRef;
-use super::removal::RemovalCause;
-use super::store::Store;
+use crate::clock::Tick;
+use crate::entry::Entry;
+use crate::fence::{self, Fence};
+use crate::pattern::Pattern;
+use crate::raw::NodeRef;
+use crate::removal::RemovalCause;
+use super::Store;
 use crate::sync::{Guard, pin};
 
 /// What a sweep that began will have seen, of all invalidations and of the hard ones.

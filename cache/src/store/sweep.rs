@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::Tick;
+use crate::clock::Tick;
 use super::restore::NOTED_FOR;
 use super::stale::Swept;
-use super::store::Store;
+use super::Store;
 use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Release};
 use crate::sync::{MutexGuard, PoisonError, pin};
@@ -25,7 +25,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(5);
 /// When a sweep is asked for again that was wanted before: whoever was to do it may be gone.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// How often what was removed is freed while nobody writes.
-pub(super) const FREE_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const FREE_EVERY: Duration = Duration::from_secs(1);
 /// How often it is asked whether readers from before a sweep's end are gone.
 const SETTLE_EVERY: Duration = Duration::from_millis(16);
 /// A guard that nobody else holds lets go of what waits after this many turns.

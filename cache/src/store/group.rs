@@ -11,13 +11,13 @@
 
 use weft_proto::id::KeyHash;
 
-use super::entry::Entry;
-use super::fence::{Mark, Ticket};
-use super::given::{Given, NotStored, TooHeavy};
-use super::meta::{EntryMeta, Version};
-use super::raw::NodeRef;
-use super::shard::{Freed, Shard, WriteContext};
-use super::store::{Store, lock};
+use crate::entry::Entry;
+use crate::fence::{Mark, Ticket};
+use super::ownership::{Given, NotStored, TooHeavy};
+use crate::meta::{EntryMeta, Version};
+use crate::raw::NodeRef;
+use crate::shard::{Freed, Shard, WriteContext};
+use super::{Store, lock};
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicU64, fence};
 use crate::sync::{Guard, INTERLEAVED, MutexGuard, pin};
@@ -222,7 +222,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Atomically applies all changes if all conditions hold, and returns the new version.
     ///
-    /// The store must have [versions](super::Settings::has_versions). Do not call this while
+    /// The store must have [versions](crate::Settings::has_versions). Do not call this while
     /// [`is_clogged`](Self::is_clogged) returns `true`.
     ///
     /// # Errors

@@ -7,11 +7,11 @@
 
 use weft_proto::id::KeyHash;
 
-use super::clock::Tick;
-use super::entry::Entry;
-use super::horizon::BootTime;
-use super::raw::{Bucket, NodeRef, SLOTS, Tag};
-use super::store::Store;
+use crate::clock::Tick;
+use crate::entry::Entry;
+use crate::horizon::BootTime;
+use crate::raw::{Bucket, NodeRef, SLOTS, Tag};
+use super::Store;
 use crate::sync::{Guard, pin};
 
 impl<V: Send + Sync + 'static> Store<V> {

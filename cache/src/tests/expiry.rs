@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::super::clock::{Clock, STANDSTILL_MAX, Tick};
-use super::super::{
+use crate::clock::{Clock, STANDSTILL_MAX, Tick};
+use crate::{
     BootTime, EntryMeta, Horizon, LEASES_MAX, LeaseRefused, NotStored, Settings, Store, Ticket,
     TimeSource,
 };

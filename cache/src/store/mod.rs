@@ -7,30 +7,45 @@
 //! `raw`). A bucket's fence stamp is written under the same lock as the removal it records, and is
 //! compared under the same lock as the fill it guards.
 
+mod group;
+mod lookup;
+mod ownership;
+mod push;
+mod restore;
+mod stale;
+mod sweep;
+
 use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
-use super::clock::{Clock, Tick};
-use super::fence::{self, Fence, Ticket};
-use super::given::{Given, NotStored, TooHeavy};
-use super::group::Groups;
-use super::lease::{Leases, is_lease};
-use super::meta::EntryMeta;
-use super::pattern::Pattern;
-use super::policy::{KeyPolicy, Policies};
-use super::raw::{Bucket, Fresh, Garbage, Header, NoMemory, Zeroed, prefetch};
-use super::restore::Noted;
-use super::settings::{CAPACITY_MAX, Settings};
-use super::shard::{Shard, WriteContext, buckets_for};
-use super::stats::{CacheStats, LoadCounts};
-use super::stripes::Stripes;
-use super::sweep::Sweep;
+use crate::clock::{Clock, Tick};
+use crate::fence::{self, Fence, Ticket};
+use crate::error::{NotStored, TooHeavy};
+use crate::lease::{Leases, is_lease};
+use crate::meta::EntryMeta;
+use crate::pattern::Pattern;
+use crate::policy::{KeyPolicy, Policies};
+use crate::raw::{Bucket, Fresh, Garbage, Header, NoMemory, Zeroed, prefetch};
+use crate::restore::Noted;
+use crate::settings::{CAPACITY_MAX, Settings};
+use crate::shard::{Shard, WriteContext, buckets_for};
+use crate::stats::{CacheStats, LoadCounts};
+use crate::counters::Stripes;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin};
+use group::Groups;
+use ownership::Given;
+use sweep::Sweep;
+
+pub use group::{Change, Condition, NotCommitted};
+pub use ownership::Held;
+pub use push::Replacement;
+#[cfg(all(test, not(feature = "interleaved")))]
+pub(crate) use sweep::FREE_EVERY;
 
 /// Shards of a large store: some times the threads that write at once, so that they seldom meet.
 const SHARDS_MAX: usize = if INTERLEAVED { 2 } else { 64 };

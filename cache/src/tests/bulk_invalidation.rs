@@ -1,7 +1,7 @@
 //! What an invalidation of tags and prefixes leaves alone, and what it does when there are too many.
 
-use super::super::sweep::FREE_EVERY;
-use super::super::{EntryMeta, Store};
+use crate::store::FREE_EVERY;
+use crate::{EntryMeta, Store};
 use super::{Plain, apart, store};
 
 const ENTRIES: u64 = 2_000;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use weft_proto::id::KeyHash;
 
-use super::fence::Ticket;
-use super::given::{Given, NotStored};
-use super::meta::EntryMeta;
-use super::store::Store;
+use crate::fence::Ticket;
+use super::ownership::{Given, NotStored};
+use crate::meta::EntryMeta;
+use super::Store;
 use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::{Mutex, MutexGuard, PoisonError, pin};

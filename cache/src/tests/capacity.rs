@@ -5,9 +5,9 @@ use std::thread;
 
 use weft_proto::id::KeyHash;
 
-use super::super::raw::SLOTS;
-use super::super::shard::CHAIN_MAX;
-use super::super::{EntryMeta, NotStored, Settings, Store, TimeSource};
+use crate::raw::SLOTS;
+use crate::shard::CHAIN_MAX;
+use crate::{EntryMeta, NotStored, Settings, Store, TimeSource};
 use super::{Plain, apart, store};
 
 #[test]
@@ -94,7 +94,7 @@ fn a_change_of_what_is_hot_is_followed() {
 }
 
 fn weighing(max: u64) -> Store<u32> {
-    let weigher: super::super::settings::Weigher<u32> = Arc::new(|_, &value| value);
+    let weigher: crate::settings::Weigher<u32> = Arc::new(|_, &value| value);
     let settings = Settings::new(TimeSource::default());
     let weigher = Some((weigher, max));
     Store::new(Settings { capacity: 10_000, weigher, ..settings }).unwrap()
