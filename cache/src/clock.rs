@@ -10,6 +10,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::horizon::BootTime;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -30,7 +31,7 @@ pub(crate) struct Tick(pub u32);
 impl Tick {
     /// After every moment.
     pub(crate) const NEVER: Self = Self(u32::MAX);
-    /// Before every moment: the expiry of an entry that was [invalidated softly](super::stale).
+    /// Before every moment: the expiry of an entry that was [invalidated softly](crate::Store::with_stale).
     pub(crate) const STALE: Self = Self(0);
 
     /// The tick that `nanos` after the cache's making fall in; [`NEVER`](Self::NEVER) at most.
@@ -141,4 +142,8 @@ impl Clock {
         }
         now
     }
+}
+
+pub(super) fn ticks(time: Duration) -> u32 {
+    u64::try_from(time.as_nanos()).map_or(u32::MAX, |nanos| Tick::at(nanos).0)
 }

@@ -13,10 +13,8 @@ use std::time::Duration;
 
 use weft_proto::time::unslewed;
 
-use super::clock::{Clock, Tick};
-use super::fence::Ticket;
+use super::clock::{Clock, Tick, ticks};
 use super::raw::{NoMemory, NodeRef, Zeroed};
-use super::store::{Store, ticks};
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::{INTERLEAVED, Mutex, MutexGuard, PoisonError};
@@ -109,7 +107,7 @@ impl Leases {
     }
 
     /// `begin` gives the number of a new life.
-    fn keep(
+    pub(super) fn keep(
         &self,
         name: &[u8],
         lifetime: Option<Duration>,
@@ -153,12 +151,29 @@ impl Leases {
         Ok(lifetime)
     }
 
-    fn end(&self, name: &[u8]) {
+    pub(super) fn end(&self, name: &[u8]) {
         let mut table = self.table();
         if let Some(lease) = table.remove(name) {
             // Release: what the caller did before is seen by who finds it ended.
             self.words(lease.place).0.store(0, Release);
         }
+    }
+
+    /// Revokes all leases.
+    pub(super) fn end_all(&self) {
+        let mut table = self.table();
+        for lease in table.by_name.values() {
+            self.words(lease.place).0.store(0, Release);
+        }
+        let ended = std::mem::take(&mut *table);
+        drop(table);
+        drop(ended); // perhaps much
+    }
+
+    /// Returns the tag of a lease, if it has been active since fence number `since`.
+    pub(super) fn tag(&self, name: &[u8], since: u64, clock: &Clock) -> Option<u32> {
+        let Lease { place, .. } = *self.table().by_name.get(name)?;
+        self.is_alive(place, since, clock).then_some(LEASE | place)
     }
 }
 
@@ -184,66 +199,5 @@ impl Table {
             let name = Arc::clone(name);
             self.remove(&name);
         }
-    }
-}
-
-impl<V: Send + Sync + 'static> Store<V> {
-    /// Grants or renews a lease for `lifetime` of real time from now, and returns the lifetime.
-    ///
-    /// With `None`, an active lease is renewed for its previous lifetime. A renewal never shortens
-    /// a lease.
-    ///
-    /// # Errors
-    /// Returns [`LeaseRefused`] if the lease is unknown and has no lifetime, or if too many leases
-    /// are active. In a forked child, every lease is unknown.
-    pub fn keep_lease(
-        &self,
-        name: &[u8],
-        lifetime: Option<Duration>,
-    ) -> Result<Duration, LeaseRefused> {
-        if !self.is_here() {
-            return Err(LeaseRefused::Unknown);
-        }
-        self.leases.keep(name, lifetime, &self.clock, || self.next_life())
-    }
-
-    /// Revokes a lease. All attached entries are invalid when this returns.
-    pub fn end_lease(&self, name: &[u8]) {
-        if !self.is_here() {
-            return self.clear();
-        }
-        self.leases.end(name);
-    }
-
-    /// Revokes all leases. Used when lease records may have been missed.
-    pub fn end_leases(&self) {
-        if !self.is_here() {
-            return;
-        }
-        let mut table = self.leases.table();
-        for lease in table.by_name.values() {
-            self.leases.words(lease.place).0.store(0, Release);
-        }
-        let ended = std::mem::take(&mut *table);
-        drop(table);
-        drop(ended); // perhaps much
-    }
-
-    /// Returns the tag that attaches a value to a lease, for the load or write with this `ticket`.
-    ///
-    /// Returns `None` unless the lease has been active since the ticket was taken. A value read
-    /// before the current grant may be one that the previous expiry was meant to invalidate.
-    pub fn lease_tag(&self, name: &[u8], ticket: Ticket) -> Option<u32> {
-        let Lease { place, .. } = *self.leases.table().by_name.get(name)?;
-        self.leases.is_alive(place, ticket.n0, &self.clock).then_some(LEASE | place)
-    }
-
-    /// The number with which a life of a lease begins.
-    fn next_life(&self) -> u64 {
-        #[cfg(feature = "planted")]
-        if self.settings.leases_revive {
-            return 0;
-        }
-        self.fence.advance().0
     }
 }

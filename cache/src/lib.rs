@@ -38,15 +38,14 @@
 #![deny(unsafe_code)]
 
 mod clock;
-mod entry;
 mod counters;
+mod entry;
 mod error;
 mod fence;
 pub mod flight;
 mod ghost;
 mod horizon;
 mod lease;
-mod meta;
 mod pattern;
 mod policy;
 #[expect(
@@ -55,7 +54,6 @@ mod policy;
 )]
 mod raw;
 mod removal;
-mod scan;
 mod settings;
 mod shard;
 mod stats;
@@ -67,21 +65,18 @@ pub mod sync;
 pub mod sync;
 
 pub use clock::TimeSource;
-pub use entry::Entry;
+pub use entry::{Entry, EntryMeta, TAGS_MAX, Version};
+pub use error::NotStored;
 pub use fence::Ticket;
-pub use given::{Held, NotStored, is_foreign};
-pub use group::{Change, Condition, NotCommitted};
 pub use horizon::{BootTime, Horizon};
 pub use lease::{LEASES_MAX, LeaseRefused, is_lease};
-pub use meta::{EntryMeta, TAGS_MAX, Version};
 pub use pattern::{InvalidPattern, Pattern};
 pub use policy::{KeyPolicy, Times};
-pub use push::Replacement;
 pub use raw::NoMemory;
 pub use removal::{Removal, RemovalCause};
-pub use settings::{CAPACITY_MAX, Settings};
+pub use settings::{CAPACITY_MAX, Settings, is_foreign};
 pub use stats::CacheStats;
-pub use store::Store;
+pub use store::{Change, Condition, Held, NotCommitted, Replacement, Store};
 
 #[cfg(not(feature = "interleaved"))]
 #[cfg(test)]

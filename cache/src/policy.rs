@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
+use super::clock::ticks;
 use super::raw::{NoMemory, Zeroed};
-use super::settings::Settings;
-use super::store::ticks;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -58,11 +57,8 @@ fn word(low: Option<u32>, high: Option<u32>) -> u64 {
 }
 
 impl Policies {
-    pub(super) fn new<V>(settings: &Settings<V>) -> Result<Self, NoMemory> {
+    pub(super) fn new(usual: Times) -> Result<Self, NoMemory> {
         let words = Zeroed::new(POLICIES * WORDS)?;
-        let growth = settings.growth.map(|(growth, _)| growth);
-        let (idle, grace) = (settings.idle, settings.grace);
-        let usual = Times { idle, grace, growth, refresh_ahead: None };
         let [graces, moves] = [false; 2].map(AtomicBool::new);
         let policies = Self { words, usual, graces, moves };
         policies.set(0, &usual);
@@ -114,21 +110,8 @@ impl Policies {
         f32::from_bits(self.words[usize::from(number) * WORDS + 1].load(Relaxed) as u32)
     }
 
-    fn refresh_ahead(&self, number: u8) -> Option<f32> {
+    pub(super) fn refresh_ahead(&self, number: u8) -> Option<f32> {
         let bits = (self.words[usize::from(number) * WORDS + 1].load(Relaxed) >> u32::BITS) as u32;
         (bits != 0).then(|| f32::from_bits(bits))
-    }
-}
-
-impl<V: Send + Sync + 'static> super::Store<V> {
-    /// Sets the times of policy `number`. Existing entries are affected too.
-    pub fn set_times(&self, number: u8, times: &Times) {
-        self.policies.set(number, times);
-    }
-
-    /// Returns the [`Times::refresh_ahead`] fraction of policy `number`.
-    #[must_use]
-    pub fn refresh_ahead(&self, number: u8) -> Option<f32> {
-        self.policies.refresh_ahead(number)
     }
 }

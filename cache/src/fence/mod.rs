@@ -23,6 +23,7 @@
 //! sweep makes the comparison unnecessary. Loads are matched by bucket, so a collision between two
 //! keys or tags causes a rejected fill, never a stale hit.
 
+mod changed_keys;
 mod pending;
 
 use std::sync::Arc;
@@ -34,11 +35,12 @@ use weft_proto::shards::{SHARDS, ShardSet, shard_of};
 
 use crate::pattern::Pattern;
 use crate::raw::{NoMemory, NodeRef, Zeroed, prefetch};
-use crate::restore::Noted;
-use pending::{Full, Unswept};
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use crate::sync::{Home, INTERLEAVED, Mutex, MutexGuard, PoisonError};
+use pending::{Full, Unswept};
+
+pub(super) use changed_keys::Noted;
 
 /// Bits of a hash that choose its bucket.
 const BUCKET_BITS: u32 = if INTERLEAVED { 4 } else { 16 };

@@ -19,12 +19,12 @@ use std::sync::Arc;
 
 use weft_proto::id::KeyHash;
 
-mod shared_future;
 mod deadlock;
+mod shared_future;
 
-use self::shared_future::{SharedFuture, WeakSharedFuture};
 use self::deadlock::LoadId;
 pub use self::deadlock::{Recursive, Wait};
+use self::shared_future::{SharedFuture, WeakSharedFuture};
 use crate::sync::{Mutex, MutexGuard, PoisonError, quietly, thread_local};
 use crate::{Held, Store, Ticket};
 

@@ -14,8 +14,8 @@ use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::{Guard, Home, INTERLEAVED, SegQueue, drop_later, quietly, stores_leaving};
 
-use crate::removal::{Listener, Removal, RemovalCause};
 use super::node::{Fresh, Node};
+use crate::removal::{Listener, Removal, RemovalCause};
 
 /// Nodes that wait together: the more, the less each costs; what waits is memory, 64 shards of it.
 const BATCH: usize = if INTERLEAVED { 1 } else { 32 };

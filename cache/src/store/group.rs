@@ -11,13 +11,13 @@
 
 use weft_proto::id::KeyHash;
 
-use crate::entry::Entry;
+use super::ownership::Given;
+use super::{Store, lock};
+use crate::entry::{Entry, EntryMeta, Version};
+use crate::error::{NotStored, TooHeavy};
 use crate::fence::{Mark, Ticket};
-use super::ownership::{Given, NotStored, TooHeavy};
-use crate::meta::{EntryMeta, Version};
 use crate::raw::NodeRef;
 use crate::shard::{Freed, Shard, WriteContext};
-use super::{Store, lock};
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicU64, fence};
 use crate::sync::{Guard, INTERLEAVED, MutexGuard, pin};

@@ -21,19 +21,18 @@ use crossbeam::utils::CachePadded;
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
-use crate::clock::{Clock, Tick};
-use crate::fence::{self, Fence, Ticket};
+use crate::clock::{Clock, Tick, ticks};
+use crate::counters::Stripes;
+use crate::entry::EntryMeta;
 use crate::error::{NotStored, TooHeavy};
-use crate::lease::{Leases, is_lease};
-use crate::meta::EntryMeta;
+use crate::fence::{self, Fence, Noted, Ticket};
+use crate::lease::{LeaseRefused, Leases, is_lease};
 use crate::pattern::Pattern;
-use crate::policy::{KeyPolicy, Policies};
+use crate::policy::{KeyPolicy, Policies, Times};
 use crate::raw::{Bucket, Fresh, Garbage, Header, NoMemory, Zeroed, prefetch};
-use crate::restore::Noted;
 use crate::settings::{CAPACITY_MAX, Settings};
 use crate::shard::{Shard, WriteContext, buckets_for};
 use crate::stats::{CacheStats, LoadCounts};
-use crate::counters::Stripes;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin};
@@ -56,33 +55,33 @@ const SORTED_BATCH_MIN: usize = if INTERLEAVED { 3 } else { 64 };
 const SHARD_ENTRIES_MIN: usize = if INTERLEAVED { 2 } else { 1_024 };
 
 /// The writing sides of a table, one for each part of its buckets.
-pub(super) type Shards<V> = Box<[CachePadded<Mutex<Shard<V>>>]>;
+type Shards<V> = Box<[CachePadded<Mutex<Shard<V>>>]>;
 
 /// The concurrent cache of one namespace, bounded by entry count and optionally by weight.
 pub struct Store<V> {
-    pub(super) fence: Fence,
+    fence: Fence,
     /// What was invalidated for everybody, where that differs: see `stale`.
-    pub(super) hard: Option<Fence>,
-    pub(super) clock: Clock,
-    pub(super) leases: Leases,
-    pub(super) policies: Policies,
-    pub(super) buckets: Zeroed<Bucket<V>>,
-    pub(super) shards: Shards<V>,
+    hard: Option<Fence>,
+    clock: Clock,
+    leases: Leases,
+    policies: Policies,
+    buckets: Zeroed<Bucket<V>>,
+    shards: Shards<V>,
     /// Buckets of a shard: all, and those that hashes choose.
-    pub(super) stride: usize,
+    stride: usize,
     primary: usize,
     shard_capacity: usize,
-    pub(super) garbage: Garbage<V>,
-    pub(super) stripes: Stripes,
-    pub(super) groups: CachePadded<Groups>,
+    garbage: Garbage<V>,
+    stripes: Stripes,
+    groups: CachePadded<Groups>,
     /// What all entries weigh.
     weight: CachePadded<AtomicU64>,
     /// The shard that has to give next when the weight is too high.
     giver: AtomicU64,
-    pub(super) settings: Settings<V>,
+    settings: Settings<V>,
     /// Whether an entry with an expiry was ever stored.
     mortal: AtomicBool,
-    pub(super) sweep: Mutex<Sweep>,
+    sweep: Mutex<Sweep>,
     pub(super) loads: LoadCounts,
     home: Home,
 }
@@ -106,12 +105,15 @@ impl<V: Send + Sync + 'static> Store<V> {
         let listener = settings.listener.take();
         settings.is_foreign |= listener.is_some();
         let garbage = Garbage::new(settings.is_foreign, (capacity, weight_max), listener);
+        let growth = settings.growth.map(|(growth, _)| growth);
+        let (idle, grace) = (settings.idle, settings.grace);
+        let times = Times { idle, grace, growth, refresh_ahead: None };
         Ok(Self {
             hard: settings.keeps_stale.then(|| fence.beside()).transpose()?,
             fence,
             clock: Clock::new(settings.time.clone()),
             leases: Leases::new()?,
-            policies: Policies::new(&settings)?,
+            policies: Policies::new(times)?,
             buckets: Zeroed::new(count * stride)?,
             shards: (0..count).map(|_| shard()).collect(),
             stride,
@@ -309,7 +311,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// `is_overtaken` says whether the key was, under the lock of its shard.
-    pub(super) fn fill_unless(
+    fn fill_unless(
         &self,
         ticket: Ticket,
         (hash, key): (KeyHash, &[u8]),
@@ -393,6 +395,69 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.settings.max_staleness.is_some()
     }
 
+    /// Grants or renews a lease for `lifetime` of real time from now, and returns the lifetime.
+    ///
+    /// With `None`, an active lease is renewed for its previous lifetime. A renewal never shortens
+    /// a lease.
+    ///
+    /// # Errors
+    /// Returns [`LeaseRefused`] if the lease is unknown and has no lifetime, or if too many leases
+    /// are active. In a forked child, every lease is unknown.
+    pub fn keep_lease(
+        &self,
+        name: &[u8],
+        lifetime: Option<Duration>,
+    ) -> Result<Duration, LeaseRefused> {
+        if !self.is_here() {
+            return Err(LeaseRefused::Unknown);
+        }
+        self.leases.keep(name, lifetime, &self.clock, || self.next_life())
+    }
+
+    /// Revokes a lease. All attached entries are invalid when this returns.
+    pub fn end_lease(&self, name: &[u8]) {
+        if !self.is_here() {
+            return self.clear();
+        }
+        self.leases.end(name);
+    }
+
+    /// Revokes all leases. Used when lease records may have been missed.
+    pub fn end_leases(&self) {
+        if !self.is_here() {
+            return;
+        }
+        self.leases.end_all();
+    }
+
+    /// Returns the tag that attaches a value to a lease, for the load or write with this `ticket`.
+    ///
+    /// Returns `None` unless the lease has been active since the ticket was taken. A value read
+    /// before the current grant may be one that the previous expiry was meant to invalidate.
+    pub fn lease_tag(&self, name: &[u8], ticket: Ticket) -> Option<u32> {
+        self.leases.tag(name, ticket.n0, &self.clock)
+    }
+
+    /// The number with which a life of a lease begins.
+    fn next_life(&self) -> u64 {
+        #[cfg(feature = "planted")]
+        if self.settings.leases_revive {
+            return 0;
+        }
+        self.fence.advance().0
+    }
+
+    /// Sets the times of policy `number`. Existing entries are affected too.
+    pub fn set_times(&self, number: u8, times: &Times) {
+        self.policies.set(number, times);
+    }
+
+    /// Returns the [`Times::refresh_ahead`] fraction of policy `number`.
+    #[must_use]
+    pub fn refresh_ahead(&self, number: u8) -> Option<f32> {
+        self.policies.refresh_ahead(number)
+    }
+
     /// Returns the store's statistics, summed shard by shard.
     pub fn stats(&self) -> CacheStats {
         let capacity = (self.shard_capacity * self.shards.len()) as u64;
@@ -421,12 +486,12 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// Now; exactly, if it decides on what is returned.
-    pub(super) fn moment(&self) -> u64 {
+    fn moment(&self) -> u64 {
         let is_exact = self.settings.max_staleness.is_some();
         if is_exact { self.clock.nanos() } else { self.clock.now_for(Tick::NEVER).nanos() }
     }
 
-    pub(super) fn node(
+    fn node(
         &self,
         hash: KeyHash,
         key: &[u8],
@@ -487,7 +552,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         (idle.min(until), until)
     }
 
-    pub(super) fn check(
+    fn check(
         &self,
         key: &[u8],
         given: &mut Given<'_, V>,
@@ -497,7 +562,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         Ok(self.weigh(key, given)?)
     }
 
-    pub(super) fn weigh(&self, key: &[u8], given: &mut Given<'_, V>) -> Result<u32, TooHeavy> {
+    fn weigh(&self, key: &[u8], given: &mut Given<'_, V>) -> Result<u32, TooHeavy> {
         let Some((weigher, max)) = &self.settings.weigher else { return Ok(0) };
         let weight = weigher(key, given.value());
         given.weight = weight;
@@ -509,7 +574,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Evicts until the weight is within its limit; from one shard after another, so that no shard
     /// has a limit of its own. What was just stored, in the shard `own`, is the last to go.
-    pub(super) fn shed_weight(&self, own: usize) {
+    fn shed_weight(&self, own: usize) {
         let Some((_, max)) = &self.settings.weigher else { return };
         while self.weight.load(Relaxed) > *max {
             // Truncation: the remainder is a shard's number.
@@ -524,7 +589,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Changes the shard of a hash. Everything that has to be dropped is dropped after unlocking.
     #[inline]
-    pub(super) fn change<R>(
+    fn change<R>(
         &self,
         hash: KeyHash,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>, usize) -> R,
@@ -533,7 +598,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.change_shard(self.shard_of(hash), |shard, context| change(shard, context, first))
     }
 
-    pub(super) fn change_shard<R>(
+    fn change_shard<R>(
         &self,
         number: usize,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
@@ -545,7 +610,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     #[inline]
-    pub(super) fn context<'a>(&'a self, number: usize, guard: &'a Guard) -> WriteContext<'a, V> {
+    fn context<'a>(&'a self, number: usize, guard: &'a Guard) -> WriteContext<'a, V> {
         let buckets = &self.buckets[number * self.stride..][..self.stride];
         let weighs = self.settings.weigher.is_some();
         let is_exact = self.settings.has_versions;
@@ -553,7 +618,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     #[inline]
-    pub(super) fn change_locked<R>(
+    fn change_locked<R>(
         &self,
         shard: &mut Shard<V>,
         context: &WriteContext<'_, V>,
@@ -577,26 +642,26 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     #[inline]
-    pub(super) fn shard_of(&self, hash: KeyHash) -> usize {
+    fn shard_of(&self, hash: KeyHash) -> usize {
         fence::bucket(hash) & (self.shards.len() - 1)
     }
 
     /// The bucket within the shard.
     #[inline]
-    pub(super) fn first_of(&self, hash: KeyHash) -> usize {
+    fn first_of(&self, hash: KeyHash) -> usize {
         // Truncation: the lower half. Below `primary`, since the product is below it by 2^32.
         ((u64::from(hash.0 as u32) * self.primary as u64) >> u32::BITS) as usize
     }
 
-    pub(super) fn shard_count(&self) -> usize {
+    fn shard_count(&self) -> usize {
         self.shards.len()
     }
 
-    pub(super) fn is_mortal(&self) -> bool {
+    fn is_mortal(&self) -> bool {
         self.mortal.load(Relaxed)
     }
 
-    pub(super) fn wake(&self) {
+    fn wake(&self) {
         if let Some(wake) = &self.settings.wake {
             wake();
         }
@@ -611,11 +676,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 }
 
-pub(super) fn ticks(time: Duration) -> u32 {
-    u64::try_from(time.as_nanos()).map_or(u32::MAX, |nanos| Tick::at(nanos).0)
-}
-
 /// No foreign code runs under the lock, so none can leave a shard half changed.
-pub(super) fn lock<V>(shard: &Mutex<Shard<V>>) -> MutexGuard<'_, Shard<V>> {
+fn lock<V>(shard: &Mutex<Shard<V>>) -> MutexGuard<'_, Shard<V>> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }

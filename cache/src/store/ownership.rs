@@ -7,74 +7,17 @@
 //! When the drop thread's backlog is full, nothing is stored and the caller drops the value itself.
 //! [`Held`] makes that the last step of the call, after all other work is complete.
 
-use std::any::TypeId;
-use std::mem::{self, needs_drop};
-use std::sync::Arc;
+use std::mem;
 
+use super::{Shards, Store, lock};
+use crate::error::NotStored;
 use crate::raw::{Bucket, Fresh, Garbage, STORES_LEAVING_MAX, Zeroed};
 use crate::settings::Weigher;
-use super::{Shards, Store, lock};
 use crate::sync::{ask_again_for_threads, drop_store_later, quietly, stores_leaving};
-
-/// Returns `true` if dropping a `V` may run application code.
-///
-/// Returns `false` for types that need no drop, and for known standard library types that only
-/// free memory.
-pub fn is_foreign<V: 'static>() -> bool {
-    let known = [
-        TypeId::of::<String>(),
-        TypeId::of::<Vec<u8>>(),
-        TypeId::of::<Box<str>>(),
-        TypeId::of::<Box<[u8]>>(),
-        TypeId::of::<Arc<str>>(),
-        TypeId::of::<Arc<[u8]>>(),
-        TypeId::of::<Arc<String>>(),
-        TypeId::of::<Arc<Vec<u8>>>(),
-    ];
-    needs_drop::<V>() && !known.contains(&TypeId::of::<V>())
-}
 
 /// Entries that whoever drops a cache frees himself, where that runs no code of the application: a
 /// tenth of a millisecond's work. He may be the mesh's loop.
 const RETIRED_AT_ONCE_MAX: usize = 1 << 10;
-
-/// The reason a value was not stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotStored {
-    /// The value alone exceeds the store's weight limit.
-    TooHeavy {
-        /// The value's weight.
-        weight: u32,
-        /// The store's maximum total weight.
-        max: u64,
-    },
-    /// An invalidation or another write arrived after the load or write began.
-    Overtaken,
-    /// The entry has more than [`TAGS_MAX`](crate::TAGS_MAX) tags.
-    TooManyTags {
-        /// The number of tags.
-        tags: usize,
-    },
-    /// A tag is empty or too long, so other peers could not invalidate it.
-    TagLength {
-        /// The tag's length, in bytes.
-        len: usize,
-    },
-    /// A lease of the entry is not active, or was not active when the load or write began.
-    NoLease,
-}
-
-/// See [`NotStored::TooHeavy`].
-pub(super) struct TooHeavy {
-    pub(super) weight: u32,
-    pub(super) max: u64,
-}
-
-impl From<TooHeavy> for NotStored {
-    fn from(TooHeavy { weight, max }: TooHeavy) -> Self {
-        Self::TooHeavy { weight, max }
-    }
-}
 
 /// A value on its way into a cache. If it is not stored, its `Drop` runs on the thread for that.
 #[must_use = "the value has not been stored yet"]

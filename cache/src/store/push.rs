@@ -10,11 +10,12 @@ use std::cmp::Ordering::{Greater, Less};
 
 use weft_proto::id::KeyHash;
 
-use crate::clock::Tick;
-use crate::fence::Ticket;
-use super::ownership::{Given, NotStored};
-use crate::raw::{Fresh, Header};
 use super::Store;
+use super::ownership::Given;
+use crate::clock::Tick;
+use crate::error::NotStored;
+use crate::fence::Ticket;
+use crate::raw::{Fresh, Header};
 
 /// Permission to store a pushed value in place of the older value that was removed.
 #[derive(Clone, Copy, Debug)]

@@ -4,61 +4,19 @@
 //! stamps would reject too many of them after so long, so the store also records exact key hashes
 //! until the restore ends.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use weft_proto::id::KeyHash;
 
-use crate::fence::Ticket;
-use super::ownership::{Given, NotStored};
-use crate::meta::EntryMeta;
 use super::Store;
-use crate::sync::atomic::AtomicBool;
-use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use crate::sync::{Mutex, MutexGuard, PoisonError, pin};
+use super::ownership::Given;
+use crate::entry::EntryMeta;
+use crate::error::NotStored;
+use crate::fence::Ticket;
+use crate::sync::pin;
 
-/// Keys that are noted at most: 20 MB of them. Beyond it their buckets decide.
-const NOTED_MAX: usize = 1 << 20;
 /// For how long they are, if nobody restores anything.
 pub(super) const NOTED_FOR: Duration = Duration::from_secs(300);
-
-/// The keys that were invalidated or written since a store was made, for as long as anybody wants to know.
-pub(super) struct Noted {
-    is_wanted: AtomicBool,
-    /// `None` when they were too many.
-    hashes: Mutex<Option<HashSet<u64>>>,
-}
-
-impl Noted {
-    pub(super) fn new() -> Self {
-        Self { is_wanted: AtomicBool::new(true), hashes: Mutex::new(Some(HashSet::new())) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<HashSet<u64>>> {
-        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Under the lock of its shard.
-    pub(super) fn add(&self, hash: KeyHash) {
-        if !self.is_wanted.load(Acquire) {
-            return;
-        }
-        let mut hashes = self.lock();
-        if hashes.as_ref().is_some_and(|hashes| hashes.len() >= NOTED_MAX) {
-            self.is_wanted.store(false, Release);
-            *hashes = None;
-        }
-        if let Some(hashes) = &mut *hashes {
-            hashes.insert(hash.0);
-        }
-    }
-
-    /// Whether a key is among them; `None` where that is not known.
-    fn has(&self, hash: KeyHash) -> Option<bool> {
-        let is_wanted = self.is_wanted.load(Acquire);
-        self.lock().as_ref().filter(|_| is_wanted).map(|hashes| hashes.contains(&hash.0))
-    }
-}
 
 impl<V: Send + Sync + 'static> Store<V> {
     /// Stores an entry from a previous process, unless the key is already cached or was invalidated
@@ -95,12 +53,8 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Ends the restore, and stops recording invalidated keys.
     pub fn end_restoring(&self) {
-        if let Some(noted) = &self.fence.noted
-            && noted.is_wanted.load(Relaxed)
-        {
-            noted.is_wanted.store(false, Release);
-            let hashes = noted.lock().take();
-            drop(hashes);
+        if let Some(noted) = &self.fence.noted {
+            noted.stop();
         }
     }
 }

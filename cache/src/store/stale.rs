@@ -14,13 +14,13 @@
 use weft_proto::id::KeyHash;
 use weft_proto::shards::ShardSet;
 
+use super::Store;
 use crate::clock::Tick;
 use crate::entry::Entry;
 use crate::fence::{self, Fence};
 use crate::pattern::Pattern;
 use crate::raw::NodeRef;
 use crate::removal::RemovalCause;
-use super::Store;
 use crate::sync::{Guard, pin};
 
 /// What a sweep that began will have seen, of all invalidations and of the hard ones.

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::Tick;
+use super::Store;
 use super::restore::NOTED_FOR;
 use super::stale::Swept;
-use super::Store;
+use crate::clock::Tick;
 use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Release};
 use crate::sync::{MutexGuard, PoisonError, pin};

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::queue::SegQueue;
 
-use super::fork::forks;
+use super::process::forks;
 use super::worker::{Running, Worker};
 
 /// Something to run.

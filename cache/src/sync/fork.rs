@@ -9,20 +9,11 @@
 
 use std::cell::Cell;
 
-use super::atomic::AtomicU32;
-use super::atomic::Ordering::Relaxed;
 use super::drops::forget_stores;
 use super::epoch::Stopped;
 use super::executor::{DECODES, DROPS, ForeignHeld, LOG};
+use super::process::count_fork;
 use super::{COLLECTOR, FENCES, Fences, MutexGuard, PoisonError, own_slot};
-
-/// Forks from the first process to this one.
-static FORKS: AtomicU32 = AtomicU32::new(0);
-
-/// How many forks there were from the first process to this one.
-pub(super) fn forks() -> usize {
-    FORKS.load(Relaxed) as usize
-}
 
 /// What nobody else changes while a process forks.
 struct Held {
@@ -52,27 +43,10 @@ pub extern "C" fn after_fork() {
 
 /// Fork handler to run in the child, where little more than atomic operations is safe.
 pub extern "C" fn forked() {
-    FORKS.fetch_add(1, Relaxed);
+    count_fork();
     if let Ok(Some(held)) = HELD.try_with(Cell::take) {
         held.collector.forget_all_but(own_slot());
         held.threads.into_iter().for_each(ForeignHeld::forked);
         forget_stores();
-    }
-}
-
-/// Identifies the process that created an object, to detect use in a forked child.
-#[derive(Clone, Copy, Debug)]
-pub struct Home(u32);
-
-impl Home {
-    /// Returns the identity of the current process.
-    pub fn here() -> Self {
-        Self(FORKS.load(Relaxed))
-    }
-
-    /// Returns `true` if the current process is the one that created this value.
-    #[inline]
-    pub fn is_here(self) -> bool {
-        self.0 == FORKS.load(Relaxed)
     }
 }

@@ -9,6 +9,7 @@ mod drops;
 mod epoch;
 mod executor;
 mod fork;
+mod process;
 mod wakers;
 mod worker;
 
@@ -28,7 +29,8 @@ use epoch::{Collector, Slot};
 pub use drops::{drop_later, drop_store_later, drops_state, quietly, stores_leaving};
 pub use epoch::Guard;
 pub use executor::{DECODES, LOG, ask_again_for_threads, contain};
-pub use fork::{Home, after_fork, before_fork, forked};
+pub use fork::{after_fork, before_fork, forked};
+pub use process::Home;
 pub use wakers::{contained, woken};
 pub use worker::Worker;
 

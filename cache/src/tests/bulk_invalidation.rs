@@ -1,8 +1,8 @@
 //! What an invalidation of tags and prefixes leaves alone, and what it does when there are too many.
 
+use super::{Plain, apart, store};
 use crate::store::FREE_EVERY;
 use crate::{EntryMeta, Store};
-use super::{Plain, apart, store};
 
 const ENTRIES: u64 = 2_000;
 

@@ -5,10 +5,10 @@ use std::thread;
 
 use weft_proto::id::KeyHash;
 
+use super::{Plain, apart, store};
 use crate::raw::SLOTS;
 use crate::shard::CHAIN_MAX;
 use crate::{EntryMeta, NotStored, Settings, Store, TimeSource};
-use super::{Plain, apart, store};
 
 #[test]
 fn a_store_never_exceeds_its_capacity_and_fills_nearly_all_of_it() {

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use crate::{EntryMeta, Settings, Store, TimeSource};
 use super::{Plain, apart, store};
+use crate::{EntryMeta, Settings, Store, TimeSource};
 
 /// Takes a lock as it is dropped, if it has one.
 #[derive(Clone)]

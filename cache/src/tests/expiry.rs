@@ -5,12 +5,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::{Plain, apart};
 use crate::clock::{Clock, STANDSTILL_MAX, Tick};
 use crate::{
     BootTime, EntryMeta, Horizon, LEASES_MAX, LeaseRefused, NotStored, Settings, Store, Ticket,
     TimeSource,
 };
-use super::{Plain, apart};
 
 /// Sums of steps and periods, of which expiry knows no finer.
 const SLACK: Duration = Duration::from_millis(100);

@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
+use super::Plain;
 use crate::fence::bucket;
 use crate::{EntryMeta, Settings, Store, Ticket, TimeSource};
-use super::Plain;
 
 /// Keys of the model: the first two share a hash, the next one shares their bucket of the fence,
 /// the others are apart.

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use crate::{InvalidPattern, Pattern};
 use super::*;
+use crate::{InvalidPattern, Pattern};
 
 /// The plain definition, which takes exponential time.
 fn matches(pattern: &[u8], key: &[u8]) -> bool {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{KeyPolicy, Times};
 use super::expiry::store;
 use super::{Plain, apart};
+use crate::{KeyPolicy, Times};
 
 const SECOND: Duration = Duration::from_secs(1);
 

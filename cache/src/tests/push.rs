@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{EntryMeta, Settings, Store};
 use super::expiry;
 use super::{Plain, apart};
+use crate::{EntryMeta, Settings, Store};
 
 /// A version, and something that tells values apart.
 type Value = (u64, char);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use crate::{RemovalCause, Store};
 use super::expiry::{self, Hand};
 use super::{Plain, apart};
+use crate::{RemovalCause, Store};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{Pattern, Settings, Store};
 use super::expiry::{Hand, store};
 use super::{EntryMeta, Plain, apart};
+use crate::{Pattern, Settings, Store};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

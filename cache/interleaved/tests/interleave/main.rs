@@ -15,6 +15,7 @@ mod canary;
 mod explore;
 
 mod drops;
+mod eviction;
 mod fencing;
 mod flights;
 mod groups;
@@ -23,7 +24,6 @@ mod memory;
 mod pushes;
 mod refreshes;
 mod restores;
-mod eviction;
 mod stale;
 mod sweeping;
 mod writes;
