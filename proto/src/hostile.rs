@@ -60,19 +60,19 @@ pub fn section_kinds() -> impl Iterator<Item = u8> {
 pub const KEY: [u8; 32] = [1; 32];
 /// The cluster name of the fuzzed meshes.
 pub const CLUSTER: &str = "test";
-/// A node that has taken so many inputs makes room for a fresh one, so that a run looks at young
-/// nodes and old ones.
+/// Number of inputs after which the node under test is replaced, so that a run covers both new and
+/// long-running nodes.
 const INPUTS_PER_NODE: u32 = 5_000;
 
 fn cluster() -> ClusterName {
-    ClusterName::new(CLUSTER).expect("invariant: a valid name")
+    ClusterName::new(CLUSTER).expect("invariant: the name is valid")
 }
 
 fn header(bytes: &[u8]) {
     let Ok((header, rest)) = Header::decode(bytes, VERSION, cluster().tag()) else { return };
     let mut again = Vec::new();
     header.encode(&mut again);
-    assert_eq!(again, bytes[..HEADER_BYTES], "a header has one encoding");
+    assert_eq!(again, bytes[..HEADER_BYTES], "header encoding must be canonical");
     assert_eq!(rest.len(), bytes.len() - HEADER_BYTES);
 }
 
@@ -84,7 +84,7 @@ fn sections(bytes: &[u8]) {
     }
 }
 
-/// Whatever comes of it, it comes back.
+/// Decodes a section and discards the result. Decoding may fail, but must not panic.
 fn take(from: Origin, section: &Section<'_>) {
     match section.kind {
         Kind::Batch => {
@@ -108,9 +108,9 @@ fn take(from: Origin, section: &Section<'_>) {
         Kind::FreshnessReply => drop(FreshnessReply::take(section)),
         Kind::Listing => drop(Listing::take(section)),
         Kind::Farewell => drop(Farewell::take(section)),
-        // Decoders of their own: `swim` here, the others in the library.
+        // These have separate targets: `swim` in this module, the others in the library.
         Kind::Swim | Kind::Directory | Kind::Holding => {}
-        // They have no content, or none that is looked at.
+        // These have no body, or one that is ignored.
         Kind::Heard | Kind::Probe | Kind::Probed => {}
     }
 }
@@ -129,16 +129,17 @@ fn open(head: &BatchHead, wire: &[u8]) {
         records += run.records.len();
         run.records.hashes_into(&cluster().key_hasher(), &mut hashes);
     });
-    assert_eq!(records, count as usize, "a batch has as many records as it says");
+    assert_eq!(records, count as usize, "record count must match the batch header");
 }
 
-/// Count, length before compression and in which form it is; then the archive.
+/// Fuzzes batch decoding. The input is the record count, the uncompressed length and the format
+/// flags, followed by the archive.
 fn batch(bytes: &[u8]) {
     let mut reader = Reader::new(bytes);
     let (Ok(count), Ok(raw_len), Ok(flags)) = (reader.u32(), reader.u32(), reader.u64()) else {
         return;
     };
-    // What the section's own checks have let through.
+    // Skip inputs that the section decoder would have rejected.
     let sane = (1..=4_096).contains(&count) && raw_len as usize <= crate::limits::BATCH_BYTES_MAX;
     if sane {
         let origin = Origin { peer: PeerId(1), boot: Boot(1) };
@@ -153,17 +154,17 @@ fn hello(bytes: &[u8]) {
     if let Ok(hello) = Hello::decode(bytes) {
         let mut again = Vec::new();
         hello.encode(&mut again);
-        assert_eq!(Hello::decode(&again).as_ref(), Ok(&hello), "a hello comes back");
+        assert_eq!(Hello::decode(&again).as_ref(), Ok(&hello), "hello must round-trip");
     }
 }
 
 fn keys(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(key) = text.parse::<Key>() {
-        assert_eq!(key.to_text().parse(), Ok(key), "a key comes back");
+        assert_eq!(key.to_text().parse(), Ok(key), "key must round-trip");
     }
     if let Ok(id) = text.parse::<KeyId>() {
-        assert_eq!(id.to_string().parse(), Ok(id), "an id comes back");
+        assert_eq!(id.to_string().parse(), Ok(id), "key ID must round-trip");
     }
 }
 
@@ -180,7 +181,7 @@ fn moment(millis: u64) -> Now {
 
 fn member(name: &str, addr: SocketAddr, boot: u64) -> Membership {
     let identity = Identity {
-        name: PeerName::new(name).expect("invariant: a valid name"),
+        name: PeerName::new(name).expect("invariant: the name is valid"),
         addr,
         boot: Boot(boot),
         bump: 0,
@@ -199,7 +200,7 @@ fn swim() -> Decoder {
             membership = fresh();
         }
         let now = moment(u64::from(inputs % INPUTS_PER_NODE) * 10).at;
-        // What is refused is refused with a reason, which is all there is to it.
+        // Rejecting the input is a valid outcome.
         let _ = membership.handle_packet(now, bytes);
         membership.handle_timeout(now);
         while membership.poll_transmit().is_some() {}
@@ -211,10 +212,11 @@ fn swim() -> Decoder {
 }
 
 fn victim(sender: SenderId) -> Node {
-    let name = PeerName::new("victim").expect("invariant: a valid name");
+    let name = PeerName::new("victim").expect("invariant: the name is valid");
     let boot = Boot(moment(0).wall.as_micros());
     let mut config = NodeConfig::new(cluster(), name, addr(1), boot);
-    config.keys = Keyring::new([Key::from_bytes(KEY)]).expect("invariant: one key fits");
+    config.keys = Keyring::new([Key::from_bytes(KEY)])
+        .expect("invariant: a keyring has capacity for one key");
     config.sender = sender;
     config.seed = 3;
     config.log_bytes = LOG_BYTES_MIN;
@@ -225,13 +227,13 @@ fn victim(sender: SenderId) -> Node {
 fn drain(node: &mut Node, now: Now, packet: &mut Vec<u8>, mut sent: impl FnMut(&[u8])) {
     while node.poll_output().is_some() {}
     while node.poll_transmit(now, packet).is_some() {
-        assert!(packet.len() <= PACKET_BYTES_MAX, "a packet of {} bytes", packet.len());
+        assert!(packet.len() <= PACKET_BYTES_MAX, "oversized packet of {} bytes", packet.len());
         sent(packet);
     }
     while node.poll_output().is_some() {}
 }
 
-/// Datagrams from someone who has not proven to be live: garbage, forgeries, recordings.
+/// Fuzzes a node with datagrams from an unverified sender: garbage, forgeries and replayed packets.
 fn stranger() -> Decoder {
     let mut node = victim([9; 16]);
     let mut packet = Vec::new();
@@ -241,14 +243,18 @@ fn stranger() -> Decoder {
         let now = moment(inputs);
         drain(&mut node, now, &mut packet, |_| {});
         node.handle_datagram(now, addr(66), Via::Unicast, bytes);
-        assert!(node.poll_output().is_none(), "nothing happens");
+        assert!(node.poll_output().is_none(), "unverified input must produce no output");
         let mut answered = 0;
-        // The node's own asks to its group are no answers, and none is due between two inputs
-        // that are a millisecond apart but for the one at this moment, which went before.
+        // The earlier drain removed the node's own multicast hellos. Inputs are a millisecond apart
+        // and no other hello is due, so every packet here is a response.
         drain(&mut node, now, &mut packet, |packet| answered += packet.len());
-        assert!(answered <= bytes.len(), "{answered} bytes for {}", bytes.len());
-        assert_eq!((node.live_members(), node.senders()), (0, 0), "nobody got in");
-        assert_eq!(node.streams().count(), 1, "nothing is tracked");
+        assert!(
+            answered <= bytes.len(),
+            "amplification: sent {answered} bytes in response to {}",
+            bytes.len()
+        );
+        assert_eq!((node.live_members(), node.senders()), (0, 0), "no sender may be admitted");
+        assert_eq!(node.streams().count(), 1, "only the local stream may be tracked");
         if inputs.is_multiple_of(256) {
             node.handle_timeout(now);
             node.check_invariants();
@@ -256,7 +262,8 @@ fn stranger() -> Decoder {
     })
 }
 
-/// Someone with the key who makes packets by hand, and the node that they go to.
+/// A malicious peer that has the cluster key and crafts its own packets, together with the node
+/// under test.
 struct Byzantine {
     origin: Origin,
     gate: Gate,
@@ -269,10 +276,12 @@ struct Byzantine {
 impl Byzantine {
     const SENDER: SenderId = [0xee; 16];
 
-    /// A live member: much is only looked at when a member says it.
+    /// Creates the peer and joins it to the node, because many sections are only processed if they
+    /// come from a live member.
     fn new() -> Self {
-        let ring = Keyring::new([Key::from_bytes(KEY)]).expect("invariant: one key fits");
-        let peer = PeerName::new("byzantine").expect("invariant: a valid name").id();
+        let ring = Keyring::new([Key::from_bytes(KEY)])
+            .expect("invariant: a keyring has capacity for one key");
+        let peer = PeerName::new("byzantine").expect("invariant: the name is valid").id();
         let mut byzantine = Self {
             origin: Origin { peer, boot: Boot(7) },
             gate: Gate::new(Self::SENDER, &cluster(), Suite::Aes256Gcm, ring),
@@ -306,7 +315,7 @@ impl Byzantine {
         self.node.handle_datagram(now, addr(66), Via::Unicast, &self.packet);
     }
 
-    /// Returns the cookie, as a live process does.
+    /// Completes the cookie challenge, as a real peer would.
     fn prove(&mut self) {
         let mut padding = Vec::new();
         section::put(&mut padding, Kind::Directory, 0, 0, |out| out.resize(out.len() + 100, 0));
@@ -314,21 +323,21 @@ impl Byzantine {
         self.say(moment(0), &padding);
         let mut sent = Vec::new();
         drain(&mut self.node, moment(0), &mut self.out, |packet| sent.push(packet.to_vec()));
-        let packet = sent.first().expect("invariant: a stranger is challenged");
+        let packet = sent.first().expect("invariant: an unverified sender is challenged");
         let decoded = Header::decode(packet, VERSION, cluster().tag());
-        let (header, sealed) = decoded.expect("invariant: our own packet");
+        let (header, sealed) = decoded.expect("invariant: the node sends valid headers");
         let mut body = BodyBuffer::new();
         let clear = &packet[..HEADER_BYTES];
         let opened = self.gate.open(moment(0).at, addr(1), &header, clear, sealed, &mut body);
-        opened.expect("invariant: it has the key");
+        opened.expect("invariant: both sides have the key");
         let mut reader = Reader::new(&body);
         let asked = packet::decode_prelude(&mut reader).and_then(|_| section::next(&mut reader));
-        let section = asked.ok().flatten().expect("invariant: a challenge");
-        let challenge = Challenge::take(&section).expect("invariant: a challenge");
+        let section = asked.ok().flatten().expect("invariant: the packet contains a section");
+        let challenge = Challenge::take(&section).expect("invariant: the section is a challenge");
         let mut response = Vec::new();
         Response { cookie: challenge.cookie }.put(&mut response);
         self.say(moment(0), &response);
-        assert_eq!(self.node.senders(), 1, "it has proven itself");
+        assert_eq!(self.node.senders(), 1, "sender must be verified");
     }
 
     fn join(&mut self) {
@@ -343,11 +352,12 @@ impl Byzantine {
             }
         }
         drain(&mut self.node, moment(0), &mut self.out, |_| {});
-        assert_eq!(self.node.live_members(), 1, "it is a member");
+        assert_eq!(self.node.live_members(), 1, "peer must be a live member");
     }
 }
 
-/// A live member's packets with any sections: the body after the prelude is what comes in.
+/// Fuzzes a node with arbitrary sections from a live member. The input is the packet body after the
+/// prelude.
 fn byzantine() -> Decoder {
     let (mut byzantine, mut inputs) = (Byzantine::new(), 0_u32);
     Box::new(move |bytes| {

@@ -14,7 +14,7 @@ use crate::limits::{
     CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, NAMESPACE_BYTES_MAX, PEER_NAME_BYTES_MAX,
 };
 
-/// Seeds keep the hash families apart: a peer's name never hashes like a cluster's.
+/// Each kind of hash has its own seed, so equal peer and cluster names hash differently.
 const OF_PEERS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e70_6565);
 const OF_CLUSTERS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e63_6c75);
 const OF_KEYS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e6b_6579);
@@ -121,7 +121,7 @@ impl PeerName {
     #[must_use]
     pub fn numbered(&self, number: u32) -> Self {
         const SUFFIX_BYTES: usize = 9;
-        // Names are ASCII, so any cut is between characters.
+        // Names are ASCII, so every index is a character boundary.
         let kept = self.0.len().min(PEER_NAME_BYTES_MAX - SUFFIX_BYTES);
         Self(format!("{}~{number:08x}", &self.0[..kept]).into())
     }
@@ -144,7 +144,7 @@ impl ClusterName {
     /// hash keys identically.
     #[must_use]
     pub fn of_region(&self, region: &Label) -> Self {
-        // No name has a space.
+        // Valid names contain no spaces, so the result cannot collide with one.
         Self(format!("{} {region}", self.0).into())
     }
 

@@ -137,7 +137,7 @@ impl Key {
         secret
     }
 
-    /// What senders' keys in the mesh called `cluster` are derived from.
+    /// Returns the root secret from which the per-sender keys of `cluster` are derived.
     pub(crate) fn root(&self, cluster: &str) -> Root {
         Root(extract(&self.secret[..], &[b"weft seal 1 ", cluster.as_bytes()].concat()))
     }
@@ -175,16 +175,16 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The secret from which a mesh's senders' keys come.
+/// The root secret from which a mesh's per-sender keys are derived.
 pub(crate) struct Root(Zeroizing<[u8; 32]>);
 
 impl Root {
-    /// Fills `out`, at most 8,160 bytes, with bytes that only holders of the key can name.
+    /// Fills `out` with key material derived for `info`. HKDF limits `out` to 8,160 bytes.
     pub(crate) fn derive(&self, info: &[u8], out: &mut [u8]) {
         expand(&self.0, info, out);
     }
 
-    /// A secret of its own for another purpose.
+    /// Derives an independent root secret for `purpose`.
     pub(crate) fn child(&self, purpose: &[u8]) -> Self {
         let mut child = Zeroizing::new([0; 32]);
         self.derive(purpose, &mut child[..]);
@@ -208,9 +208,9 @@ fn extract(secret: &[u8], salt: &[u8]) -> Zeroizing<[u8; 32]> {
 
 fn expand(prk: &[u8; 32], info: &[u8], out: &mut [u8]) {
     Hkdf::<Sha256>::from_prk(prk)
-        .expect("invariant: 32 bytes are what the hash gives")
+        .expect("invariant: the key is as long as a SHA-256 hash")
         .expand(info, out)
-        .expect("invariant: nothing asks for more than 255 hashes");
+        .expect("invariant: the output is at most 255 hashes long");
 }
 
 /// The keys a peer accepts. The first, or primary, key encrypts outgoing packets.

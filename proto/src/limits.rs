@@ -217,8 +217,8 @@ pub const LISTING_ENTRIES_MAX: usize = 19;
 /// Maximum number of streams listed with one reply. At 24 bytes each, a response is at most 50 KiB.
 /// Parts that do not fit are listed in a later response.
 pub const LISTED_MAX: usize = 2_048;
-/// Maximum number of outstanding freshness queries. At the limit, the oldest is dropped. A keeper
-/// sends about 80 per second with 1,000 peers, and over 500 at once in the largest mesh.
+/// Maximum number of outstanding freshness queries. At the limit, the oldest is dropped. An
+/// aggregator sends about 80 per second with 1,000 peers, and over 500 at once in the largest mesh.
 pub const QUERIES_MAX: usize = 1_024;
 /// Maximum number of listed streams buffered for all outstanding queries. Beyond it, listings are
 /// discarded and the query is repeated.

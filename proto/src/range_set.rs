@@ -57,7 +57,7 @@ impl RangeSet {
         if lo > hi {
             return;
         }
-        // The first range that touches or follows lo, and the first that lies clearly above hi.
+        // `from..to` are the ranges that overlap or are adjacent to `lo..=hi`.
         let from = self.ranges.partition_point(|&(_, end)| end.saturating_add(1) < lo);
         let to = self.ranges.partition_point(|&(start, _)| start <= hi.saturating_add(1));
         if from == to {

@@ -32,7 +32,7 @@ impl Rng {
     /// Returns a number below `n`, or 0 if `n` is 0. The bias is negligible for `n` far below 2^64.
     pub fn below(&mut self, n: usize) -> usize {
         let wide = u128::from(self.next()) * (n as u128);
-        usize::try_from(wide >> 64).expect("invariant: below n, which is a usize")
+        usize::try_from(wide >> 64).expect("invariant: the result is less than n")
     }
 }
 

@@ -12,8 +12,8 @@ use crate::id::{KeyHash, Namespace};
 /// Number of shards per namespace. A set of them takes 32 bytes, and flushing for a few dozen
 /// records leaves most of a cache intact.
 pub const SHARDS: usize = 256;
-/// Where the eight bits lie. Not at the top, which hash tables use to tell entries apart, nor at the
-/// bottom, by which they place them.
+/// Position of the eight shard bits in the hash. Hash tables use the top bits as entry tags and the
+/// bottom bits to select a bucket, so both are avoided.
 const SHARD_SHIFT: u32 = 40;
 const WORDS: usize = SHARDS / 64;
 
@@ -24,7 +24,7 @@ pub const TOUCHED_NAMESPACES_MAX: usize = 64;
 /// Returns the shard of a hash, which is less than [`SHARDS`].
 #[must_use]
 pub const fn shard_of(hash: KeyHash) -> usize {
-    // Widening: the mask leaves eight bits.
+    // The cast is harmless, because only the low eight bits are used.
     (hash.0 >> SHARD_SHIFT) as usize % SHARDS
 }
 
@@ -110,7 +110,7 @@ impl fmt::Debug for ShardSet {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
     everywhere: ShardSet,
-    /// No set in it is empty.
+    /// Affected shards by namespace. None of the sets is empty.
     within: BTreeMap<Namespace, ShardSet>,
 }
 
@@ -210,8 +210,14 @@ impl Touched {
     /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         assert!(self.within.len() <= TOUCHED_NAMESPACES_MAX, "too many namespaces");
-        assert!(self.within.values().all(|shards| !shards.is_empty()), "an empty set");
-        assert!(!self.is_everything() || self.within.is_empty(), "everything, and more");
+        assert!(
+            self.within.values().all(|shards| !shards.is_empty()),
+            "namespace has an empty shard set"
+        );
+        assert!(
+            !self.is_everything() || self.within.is_empty(),
+            "a set that covers everything must list no namespaces"
+        );
     }
 }
 
@@ -246,7 +252,7 @@ mod tests {
         }
         assert!(!touched.is_everything());
         touched.add(&name(0), &ShardSet::ALL);
-        assert!(!touched.is_everything(), "one it knows is none too many");
+        assert!(!touched.is_everything(), "a duplicate namespace must not count towards the limit");
         touched.add(&name(TOUCHED_NAMESPACES_MAX), &ShardSet::ALL);
         assert!(touched.is_everything());
         touched.check_invariants();

@@ -77,7 +77,7 @@ impl Sub<Duration> for Instant {
 #[doc(alias = "histogram")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
-    /// By [`BOUNDS`](Self::BOUNDS), and last those that took longer.
+    /// One count per entry of [`BOUNDS`](Self::BOUNDS), followed by the overflow bucket.
     counts: [u64; Self::BOUNDS.len() + 1],
     sum: Duration,
 }

@@ -42,7 +42,7 @@ impl Bucket {
     }
 }
 
-/// Buckets that all addresses share.
+/// Number of buckets that addresses are hashed into.
 const SLOTS: usize = 1_024;
 
 /// A per-address rate limit combined with a global one.
@@ -79,7 +79,7 @@ impl Buckets {
     fn take_from(&mut self, now: Instant, ip: IpAddr, port: u16) -> bool {
         let number = match ip {
             IpAddr::V4(ip) => u128::from(ip.to_bits()),
-            // A network of 64 bits is what one attacker has.
+            // One attacker typically controls a whole /64 prefix.
             IpAddr::V6(ip) => ip.to_bits() >> 64 | 1 << 96,
         };
         let mut mixed = self.seed ^ u64::from(port);
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn more_than_a_burst_is_paid_for_afterwards() {
         let mut bucket = Bucket::default();
-        assert!(bucket.take(at(0), RATE, 20), "a full bucket");
+        assert!(bucket.take(at(0), RATE, 20), "a full bucket must grant more than its burst");
         assert!(!bucket.take(at(1_900), RATE, 1));
         assert!(bucket.take(at(2_300), RATE, 1));
     }
@@ -128,6 +128,6 @@ mod tests {
         assert!(buckets.take(at(0), ip(2)));
         let others = (0..=255).filter(|&n| buckets.take(at(0), ip(n))).count();
         let more = (0..=255).filter(|&n| buckets.take(at(0), ip(n))).count();
-        assert!(others + more <= 89, "all together have 100");
+        assert!(others + more <= 89, "total must not exceed the global burst of 100");
     }
 }

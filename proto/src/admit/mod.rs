@@ -39,17 +39,17 @@ pub use self::bucket::{Bucket, Buckets, Rate};
 pub use self::quarantine::{QUARANTINE, Quarantine};
 pub use self::replay_window::{REPLAY_WINDOW, ReplayWindow};
 
-/// Keys derived for strangers: a rack that restarts at once is served, and a flood costs less
-/// than 1 % of a core.
+/// Per-address and global limits on key derivations for unverified senders. They allow a whole rack
+/// to restart at once, and keep the cost of a flood below 1% of a core.
 const DERIVATIONS_EACH: Rate = Rate { burst: 1_024, per_second: 128 };
 const DERIVATIONS_ALL: Rate = Rate { burst: 8_192, per_second: 4_096 };
-/// A cookie is good for this long, and up to as long again.
+/// Length of a cookie epoch. A cookie is valid in the epoch that issued it and in the next.
 const COOKIE_LIFE: Duration = Duration::from_secs(10);
-/// How often senders are looked through for idle ones.
+/// Interval between scans for idle senders.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
-/// A sender that was silent for so long gives its counters and ciphers back.
+/// Idle time after which a sender's replay window and ciphers are freed.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
-/// A sender that was silent for so long is forgotten, and asked anew if it comes back.
+/// Idle time after which a sender is forgotten. It is challenged again if it returns.
 const FORGET_AFTER: Duration = Duration::from_secs(60 * 60);
 /// The verification status of a packet's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,19 +65,21 @@ pub enum Standing {
 #[derive(Debug)]
 struct Sender {
     window: ReplayWindow,
-    /// A process has one, for good.
+    /// The sender's cipher suite, which is fixed for the lifetime of its process.
     suite: Suite,
-    /// One for each key of the ring that its packets named since it was idle.
+    /// One cipher for each key that the sender's packets have used since it was last idle.
     ciphers: Vec<Cipher>,
-    /// The newest last.
+    /// Verified addresses, oldest first.
     addrs: Vec<SocketAddr>,
     heard_at: Instant,
 }
 
 impl Sender {
-    /// Its cipher under this key. It is kept whether or not the packet opens, so that forgeries cost
-    /// one derivation for each key of the ring, and nobody's flood can use up a rate that a live
-    /// sender needs when keys rotate.
+    /// Returns the sender's cipher for key `id`, deriving it if necessary.
+    ///
+    /// The cipher is cached even if the packet fails to decrypt. Forgeries therefore cost at most
+    /// one derivation per key and need no rate limit, which a flood could exhaust during key
+    /// rotation.
     fn cipher(&mut self, id: KeyId, derive: impl FnOnce() -> Cipher) -> &Cipher {
         let at = self.ciphers.iter().position(|cipher| cipher.id() == id).unwrap_or_else(|| {
             self.ciphers.push(derive());
@@ -93,7 +95,7 @@ struct Stranger {
     cipher: Cipher,
 }
 
-/// What a gate with keys holds.
+/// State of a gate in an encrypted mesh.
 #[derive(Debug)]
 struct Keyed {
     own: SenderId,
@@ -101,14 +103,15 @@ struct Keyed {
     suite: Suite,
     ring: Keyring,
     roots: Vec<(KeyId, Root)>,
-    /// What closes this process's own packets: one for each key of the ring.
+    /// Ciphers for outgoing packets, one for each key in the keyring.
     sealing: Vec<Cipher>,
     senders: BTreeMap<SenderId, Sender>,
     strangers: VecDeque<Stranger>,
     derivations: Buckets,
     challenges: Pace,
     cookies: Root,
-    /// Rises when a sender is forgotten: a recorded cookie must not bring it back.
+    /// An input to every cookie. Incremented when a sender is forgotten, so that replaying its
+    /// cookie cannot verify it again.
     generation: u64,
     sweep_at: Instant,
 }
@@ -124,7 +127,7 @@ impl fmt::Debug for Gate {
 }
 
 impl Gate {
-    /// Creates the gate for the sender `own`. With an empty keyring, packets are unencrypted.
+    /// Creates the gate for the sender `local_id`. With an empty keyring, packets are unencrypted.
     #[must_use]
     pub fn new(own: SenderId, cluster: &ClusterName, suite: Suite, ring: Keyring) -> Self {
         let Some(first) = ring.sealing() else { return Self(None) };
@@ -175,19 +178,19 @@ impl Gate {
         (keyed.suite as u8, id.map_or(0, KeyId::number))
     }
 
-    /// Encrypts or checksums a packet in place. `packet[..body_at]` is the encoded header, and the
-    /// rest is the body.
+    /// Encrypts or checksums a packet in place. `packet[..body_offset]` is the encoded header, and
+    /// the rest is the body.
     pub fn seal(&self, header: &Header, packet: &mut Vec<u8>, body_at: usize) {
         let Some(keyed) = &self.0 else { return seal::seal_plain(packet, body_at) };
         let cipher = keyed.sealing.iter().find(|cipher| cipher.id().number() == header.key_id);
-        cipher.expect("invariant: `method` names a key of the ring").seal(
+        cipher.expect("invariant: `method` returns a key in the keyring").seal(
             header.counter,
             packet,
             body_at,
         );
     }
 
-    /// Verifies and decrypts `sealed` into `body`. `clear` is the encoded header.
+    /// Verifies and decrypts `payload` into `body`. `header_bytes` is the encoded header.
     ///
     /// # Errors
     /// Returns [`DropReason::UnknownKey`], [`DropReason::Truncated`], [`DropReason::Replayed`],
@@ -351,8 +354,8 @@ impl Keyed {
         Ok(if proven { Standing::Proven } else { Standing::Elsewhere })
     }
 
-    /// Opens with the stranger's cipher, or with one that is derived if the rate allows; that one
-    /// is kept if it fits.
+    /// Decrypts a packet from an unverified sender with its cached cipher. If there is none,
+    /// derives one, subject to the rate limit, and caches it if decryption succeeds.
     fn open_stranger(
         &mut self,
         now: Instant,
@@ -379,8 +382,8 @@ impl Keyed {
         Ok(Standing::Stranger)
     }
 
-    /// Keeps a stranger's cipher at hand until it has returned its cookie; the one who was met
-    /// first makes room.
+    /// Caches an unverified sender's cipher until it echoes its cookie. Evicts the oldest entry if
+    /// the cache is full.
     fn add_stranger(&mut self, sender: SenderId, cipher: Cipher) {
         self.strangers.retain(|stranger| stranger.sender != sender);
         if self.strangers.len() >= STRANGERS_MAX {
@@ -390,7 +393,7 @@ impl Keyed {
     }
 
     fn challenge(&mut self, now: Instant, from: SocketAddr, sender: &SenderId) -> Option<Cookie> {
-        // Only who has closed a packet with the key costs a cookie.
+        // Only compute cookies for senders that have sent an authentic packet.
         let is_met = self.senders.contains_key(sender)
             || self.strangers.iter().any(|stranger| stranger.sender == *sender);
         let is_due = is_met && self.challenges.take(now, from, sender);
@@ -430,7 +433,7 @@ impl Keyed {
             }
             return true;
         }
-        // The packet that brought the cookie has opened, so this is its sender's.
+        // The packet that carried the cookie was authenticated, so its suite is the sender's.
         let Some(suite) = Suite::from_wire(header.suite) else { return false };
         if self.senders.len() >= SENDERS_MAX {
             let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.heard_at);
@@ -442,7 +445,7 @@ impl Keyed {
         let at = self.strangers.iter().position(|stranger| stranger.sender == header.sender);
         let stranger = at.and_then(|at| self.strangers.remove(at));
         let sender = Sender {
-            // Whatever it sent before may be a recording.
+            // Any packet with an earlier counter may be a replay.
             window: ReplayWindow::after(header.counter),
             suite,
             ciphers: stranger.map(|stranger| stranger.cipher).into_iter().collect(),
@@ -468,7 +471,7 @@ impl Keyed {
     }
 }
 
-/// The slice of time that a cookie belongs to.
+/// Returns the cookie epoch that contains `now`.
 const fn slice(now: Instant) -> u64 {
     now.as_nanos() / (COOKIE_LIFE.as_nanos() as u64)
 }

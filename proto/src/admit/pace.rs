@@ -10,13 +10,13 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::packet::SenderId;
 
-/// A sender is asked again after this, if it goes on speaking without an answer.
+/// Minimum interval between challenges to a sender that keeps sending without echoing its cookie.
 const ASK_EVERY: Duration = Duration::from_millis(20);
-/// Places that senders share, chosen by a keyed hash. A flood of 40,000 packets a second, each from
-/// an address of its own, takes a fifth of them: four of five questions are still asked at once.
+/// Number of slots that senders are hashed into. A flood of 40,000 packets per second from distinct
+/// addresses occupies a fifth of them, so four in five challenges are still sent immediately.
 const PLACES: usize = 4_096;
 
-/// When each place was last asked; zero for never.
+/// A hash table of the times at which challenges were last sent. Zero means never.
 #[derive(Debug)]
 pub(super) struct Pace {
     seed: u64,
@@ -24,13 +24,13 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// `seed` must be unknown to outsiders, who could otherwise choose addresses that share a place
-    /// with another's.
+    /// Creates a limiter. Keep `seed` secret, or an attacker could choose addresses that share a
+    /// slot with a victim's.
     pub(super) fn new(seed: u64) -> Self {
         Self { seed, asked_at: vec![Instant::ZERO; PLACES].into_boxed_slice() }
     }
 
-    /// Whether this sender is to be asked now at this address; notes that it is.
+    /// Returns `true` if `sender` may be challenged at `addr` now, and records the challenge.
     pub(super) fn take(&mut self, now: Instant, at: SocketAddr, sender: &SenderId) -> bool {
         let ip = match at.ip() {
             IpAddr::V4(ip) => u128::from(ip.to_bits()),

@@ -10,11 +10,12 @@ use super::bucket::{Bucket, Rate};
 use crate::id::PeerId;
 use crate::time::Instant;
 
-/// So much is forgiven: a burst when versions differ in a way nobody thought of, then one a second.
+/// Tolerated rate of violations. The burst allows for unforeseen differences between versions.
 const FORGIVEN: Rate = Rate { burst: 32, per_second: 1 };
 /// How long a quarantine lasts after the last violation.
 pub const QUARANTINE: Duration = Duration::from_secs(60);
-/// Peers on record; one more drops the one that has behaved longest.
+/// Maximum number of tracked peers. At the limit, the peer whose last violation is oldest is
+/// evicted.
 const PEERS_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,16 +74,22 @@ mod tests {
         let mut quarantine = Quarantine::default();
         let (slips, floods) = (PeerId(1), PeerId(2));
         for second in 0..600 {
-            assert!(!quarantine.record_violation(at(second), slips), "one a second");
+            assert!(
+                !quarantine.record_violation(at(second), slips),
+                "one violation per second must be tolerated"
+            );
         }
         let caught = (0..100).filter(|_| quarantine.record_violation(at(0), floods)).count();
-        assert_eq!(caught, 1, "quarantined once");
+        assert_eq!(caught, 1, "quarantine must start exactly once");
         assert!(
             quarantine.is_quarantined(at(59), floods) && !quarantine.is_quarantined(at(59), slips)
         );
         assert_eq!(quarantine.quarantined(at(1)).collect::<Vec<_>>(), [floods]);
         quarantine.record_violation(at(50), floods);
-        assert!(quarantine.is_quarantined(at(100), floods), "it goes on while violations do");
+        assert!(
+            quarantine.is_quarantined(at(100), floods),
+            "further violations must extend the quarantine"
+        );
         assert!(!quarantine.is_quarantined(at(111), floods));
     }
 

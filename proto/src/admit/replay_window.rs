@@ -1,20 +1,20 @@
 //! Anti-replay window for one sender's packet counters, based on RFC 6479.
 //!
-//! In a large mesh most senders are heard only a few times a minute, and a bitmap for each would
-//! dominate a peer's memory. A window therefore starts as a short list and becomes a bitmap when
-//! needed. Both forms behave identically.
+//! In a large mesh, most senders send only a few packets a minute to each peer, and a bitmap for
+//! each would dominate its memory. A window therefore starts as a short list and becomes a bitmap
+//! when needed. Both forms behave identically.
 //!
 //! The bitmap is a ring of words, so advancing it clears words without shifting. One word always
 //! extends beyond the newest counter, so the guaranteed window is one word shorter than the ring.
 
-/// Words of the ring: 1 KiB for a sender that is heard often.
+/// Size of the bitmap, in 64-bit words. It takes 1 KiB for each busy sender.
 const WORDS: usize = 128;
 /// Number of counters tracked below the newest. Older counters are treated as replays. At 100,000
 /// packets per second, this tolerates 80 ms of reordering.
 pub const REPLAY_WINDOW: u64 = (WORDS as u64 - 1) * 64;
-/// Counters that are listed: with the floor they fill a line of the processor's cache.
+/// Capacity of the list, chosen so that the list and its floor fill one cache line.
 const LISTED: usize = 14;
-/// An empty place in the list.
+/// Marks an empty slot in the list.
 const NONE: u32 = u32::MAX;
 
 /// The packet counters seen from one sender.
@@ -27,7 +27,7 @@ pub struct ReplayWindow {
 
 #[derive(Clone, Debug, Default)]
 enum Seen {
-    /// All below `top` counts as seen. So it begins, and so it is while nothing is heard.
+    /// Every counter below `top` counts as seen. This is the state of a new or idle window.
     #[default]
     All,
     Listed(Box<Few>),
@@ -36,9 +36,9 @@ enum Seen {
 
 #[derive(Clone, Copy, Debug)]
 struct Few {
-    /// All below counts as seen.
+    /// Every counter below this one counts as seen.
     floor: u64,
-    /// How far above it the others are.
+    /// The other seen counters, as offsets from `floor`.
     above: [u32; LISTED],
 }
 
@@ -47,8 +47,8 @@ impl Few {
         self.above.iter().any(|&above| above != NONE && self.floor + u64::from(above) == counter)
     }
 
-    /// Lists one more, unless it is too far above the floor or there is no room; what is out of the
-    /// window below `top` leaves its place.
+    /// Adds a counter, or returns `false` if it is too far above the floor or the list is full.
+    /// Reuses the slots of counters that have left the window ending at `top`.
     fn list(&mut self, counter: u64, top: u64) -> bool {
         let free = |&at: &u32| at == NONE || top - (self.floor + u64::from(at)) > REPLAY_WINDOW;
         let above = u32::try_from(counter - self.floor).ok().filter(|&above| above != NONE);
@@ -103,7 +103,7 @@ impl ReplayWindow {
         self.top = top;
     }
 
-    /// Marks what was listed in a bitmap.
+    /// Converts the list into a bitmap.
     fn begin_bitmap(&mut self, Few { floor, mut above }: Few) {
         let mut bits = Box::new([u64::MAX; WORDS]);
         bits[word_of(floor)] = (1 << (floor % 64)) - 1;
@@ -176,12 +176,18 @@ mod tests {
             let mut window = ReplayWindow::default();
             window.mark(newest);
             let oldest = newest + 1 - REPLAY_WINDOW;
-            assert!(window.is_new(oldest), "the oldest of {newest}");
-            assert!(oldest == 0 || !window.is_new(oldest - 1), "before the oldest of {newest}");
+            assert!(window.is_new(oldest), "oldest counter must be new for {newest}");
+            assert!(
+                oldest == 0 || !window.is_new(oldest - 1),
+                "counter below the window must be rejected for {newest}"
+            );
             window.mark(oldest);
             assert!(!window.is_new(oldest) && window.is_new(oldest + 1));
         }
-        assert!(!ReplayWindow::default().is_new(u64::MAX), "its successor would be 0");
+        assert!(
+            !ReplayWindow::default().is_new(u64::MAX),
+            "u64::MAX must be rejected because its successor overflows"
+        );
     }
 
     #[test]
@@ -200,7 +206,7 @@ mod tests {
             let mut window = ReplayWindow::default();
             (0..200).for_each(|counter| window.mark(counter));
             window.mark(200 + leap);
-            assert!((0..200).all(|counter| !window.is_new(counter)), "after a leap of {leap}");
+            assert!((0..200).all(|counter| !window.is_new(counter)), "after a jump of {leap}");
         }
     }
 
@@ -215,14 +221,14 @@ mod tests {
             );
             window.mark(newest + 1);
             window.mark(newest + 3);
-            assert!(window.is_new(newest + 2), "between later ones, after {newest}");
+            assert!(window.is_new(newest + 2), "skipped counter after {newest} must be new");
             assert!((0..=newest).all(|counter| !window.is_new(counter)), "up to {newest}");
         }
         let window = ReplayWindow::after(7);
         assert!(!window.is_new(7) && window.is_new(8));
     }
 
-    /// All that was seen, by the letter of W-42.
+    /// Reference model that implements W-42 literally.
     #[derive(Default)]
     struct Model {
         seen: BTreeSet<u64>,
@@ -253,7 +259,7 @@ mod tests {
                     model.floor = model.top();
                     continue;
                 }
-                // Mostly near the newest, now and then a leap.
+                // Mostly stay near the newest counter, with an occasional jump.
                 let step = if kind < 12 { step / 700 } else { step };
                 let top = model.top();
                 let counter = if back { top.saturating_sub(step) } else { top + step };

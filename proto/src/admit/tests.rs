@@ -1,4 +1,4 @@
-//! Gates that talk, and strangers who try.
+//! Tests of sender verification, replay protection, rate limits and key rotation.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use super::*;
 use crate::id::ClusterTag;
 use crate::wire::packet::HEADER_BYTES;
 
-/// After this a sender is asked again.
+/// The minimum interval between challenges that hash to the same slot.
 const SHARED: Duration = Duration::from_millis(20);
 
-/// A gate, and what it needs to speak.
+/// A gate with the sender ID and packet counter that it needs to send packets.
 struct Talker {
     gate: Gate,
     id: SenderId,
@@ -81,13 +81,13 @@ impl Talker {
         standing
     }
 
-    /// Has `other`, who speaks from `from`, return a cookie.
+    /// Completes a cookie challenge for `other`, whose packets come from `from`.
     fn meet(&mut self, now: Instant, from: SocketAddr, other: &mut Self) -> (Header, Cookie) {
         let packet = other.say(b"hello mesh");
         self.hear(now, from, &packet).unwrap();
-        // Among thousands some share a place, and are asked a moment later.
+        // With thousands of senders, some share a slot and must wait for their challenge.
         let ask = |later| self.gate.challenge(now + later * SHARED, from, &other.id);
-        let cookie = (0..10).find_map(ask).expect("a challenge is due");
+        let cookie = (0..10).find_map(ask).expect("a challenge must be issued");
         let (header, _) = packet;
         assert!(self.gate.admit(now, from, &header, &cookie));
         (header, cookie)
@@ -103,14 +103,25 @@ fn a_stranger_counts_after_its_cookie_came_back() {
         let first = b.say(b"hello mesh");
         assert_eq!(a.hear(at(0), addr(2), &first), Ok(Standing::Stranger));
         let cookie = a.gate.challenge(at(0), addr(2), &b.id).unwrap();
-        assert_eq!(a.gate.challenge(at(10), addr(2), &b.id), None, "it was asked just now");
-        assert!(a.gate.challenge(at(10), addr(3), &b.id).is_some(), "not at this address");
-        assert!(!a.gate.admit(at(1), addr(3), &first.0, &cookie), "made for another address");
+        assert_eq!(
+            a.gate.challenge(at(10), addr(2), &b.id),
+            None,
+            "repeated challenge must be rate limited"
+        );
+        assert!(a.gate.challenge(at(10), addr(3), &b.id).is_some(), "the limit is per address");
+        assert!(
+            !a.gate.admit(at(1), addr(3), &first.0, &cookie),
+            "cookie must be bound to the address"
+        );
         assert!(!a.gate.admit(at(1), addr(2), &Header { sender: number(3), ..first.0 }, &cookie));
         assert!(!a.gate.admit(at(1), addr(2), &first.0, &[0; 16]));
         assert!(a.gate.admit(at(1), addr(2), &first.0, &cookie));
         assert_eq!(a.hear(at(2), addr(2), &first), Err(DropReason::Replayed));
-        assert_eq!(a.hear(at(2), addr(2), &early), Err(DropReason::Replayed), "it may be recorded");
+        assert_eq!(
+            a.hear(at(2), addr(2), &early),
+            Err(DropReason::Replayed),
+            "packets sent before verification may be replays"
+        );
         let next = b.say(b"hello mesh");
         assert_eq!(a.hear(at(2), addr(2), &next), Ok(Standing::Proven));
         assert_eq!(a.hear(at(2), addr(2), &next), Err(DropReason::Replayed));
@@ -152,7 +163,11 @@ fn foreign_keys_and_damage_are_told_apart() {
     elsewhere.gate =
         Gate::new(elsewhere.id, &ClusterName::new("other").unwrap(), Suite::Aes256Gcm, ring(&[1]));
     let other_mesh = elsewhere.say(b"hello mesh");
-    assert_eq!(a.hear(at(0), addr(2), &other_mesh), Err(DropReason::BadTag), "the same key");
+    assert_eq!(
+        a.hear(at(0), addr(2), &other_mesh),
+        Err(DropReason::BadTag),
+        "same key, different cluster"
+    );
 }
 
 #[test]
@@ -160,7 +175,7 @@ fn a_flood_of_strangers_is_derived_for_at_a_rate() {
     let mut a = Talker::new(0, Suite::ChaCha20Poly1305, &[1]);
     let mut outcomes = [0; 2];
     for n in 0..5_000 {
-        // Recorded from so many processes, sent from one address.
+        // Replay packets of many different processes from one address.
         let packet = Talker::new(n + 1, Suite::ChaCha20Poly1305, &[1]).say(b"hello mesh");
         match a.hear(at(0), addr(2), &packet) {
             Ok(Standing::Stranger) => outcomes[0] += 1,
@@ -170,7 +185,7 @@ fn a_flood_of_strangers_is_derived_for_at_a_rate() {
     }
     assert_eq!(outcomes[0], DERIVATIONS_EACH.burst);
     assert_eq!(a.gate.senders(), 0);
-    // Others are served all the same.
+    // Other addresses are unaffected.
     let mut b = Talker::new(9_999, Suite::ChaCha20Poly1305, &[1]);
     a.meet(at(0), addr(3), &mut b);
 }
@@ -180,7 +195,7 @@ fn a_flood_in_the_name_of_others_does_not_delay_a_rotation() {
     let mut a = Talker::new(0, Suite::Aes256Gcm, &[1, 2]);
     let mut b = Talker::new(1, Suite::Aes256Gcm, &[1, 2]);
     a.meet(at(0), addr(2), &mut b);
-    // From b's address, and from so many others that nobody has a rate left.
+    // Flood from b's address and from enough others to exhaust every rate limit.
     let forged = |sender: SenderId, key_id: KeyId, counter: u64| {
         let (mut header, packet) = Talker::new(7, Suite::Aes256Gcm, &[1]).say(b"hello mesh");
         (header.sender, header.key_id, header.counter) = (sender, key_id.number(), counter);
@@ -223,13 +238,13 @@ fn the_quietest_sender_gives_way_and_its_recordings_do_not_bring_it_back() {
     let mut first = Talker::new(1, Suite::Aes256Gcm, &[1]);
     let (header, cookie) = a.meet(at(0), addr(1), &mut first);
     for n in 0..SENDERS_MAX as u32 {
-        // A second each, so that nobody is throttled.
+        // Spread the senders over time and addresses, so that none is throttled.
         let mut next = Talker::new(n + 2, Suite::Aes256Gcm, &[1]);
         let millis = 1_000 + u64::from(n) / 4;
         a.meet(at(millis), addr((n % 250) as u8 + 2), &mut next);
     }
     assert_eq!(a.gate.senders(), SENDERS_MAX);
-    assert!(!a.gate.admit(at(2), addr(1), &header, &cookie), "the recorded answer");
+    assert!(!a.gate.admit(at(2), addr(1), &header, &cookie), "replayed cookie must be rejected");
     let now = first.say(b"hello mesh");
     assert_eq!(a.hear(at(4_000), addr(1), &now), Ok(Standing::Stranger));
 }
@@ -264,7 +279,11 @@ fn keys_rotate_without_a_new_proof() {
     let after = b.say(b"hello mesh");
     assert_eq!(after.0.key_id, key(2).id().number());
     assert_eq!(a.hear(at(1), addr(2), &after), Ok(Standing::Proven));
-    assert_eq!(a.hear(at(1), addr(2), &before), Ok(Standing::Proven), "it was under way");
+    assert_eq!(
+        a.hear(at(1), addr(2), &before),
+        Ok(Standing::Proven),
+        "in-flight packet with the old key must be accepted"
+    );
     assert_eq!(a.gate.drop_key(key(1).id()), Err(KeyError::InUse(key(1).id())));
     a.gate.use_key(key(2).id()).unwrap();
     b.gate.drop_key(key(1).id()).unwrap();
@@ -273,5 +292,9 @@ fn keys_rotate_without_a_new_proof() {
     assert_eq!(a.hear(at(2), addr(2), &old), Err(DropReason::UnknownKey));
     let next = b.say(b"hello mesh");
     assert_eq!(a.hear(at(2), addr(2), &next), Ok(Standing::Proven));
-    assert_eq!(a.hear(at(2), addr(2), &after), Err(DropReason::Replayed), "by counter");
+    assert_eq!(
+        a.hear(at(2), addr(2), &after),
+        Err(DropReason::Replayed),
+        "replay must still be detected by its counter"
+    );
 }

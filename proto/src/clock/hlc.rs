@@ -11,7 +11,7 @@ use crate::time::Wall;
 
 /// Maximum lead of a peer's timestamp over the local wall clock. Later timestamps are ignored.
 ///
-/// NTP keeps hosts within tens of milliseconds; a minute leaves room for hosts without it.
+/// NTP keeps hosts within tens of milliseconds; a minute allows for hosts without it.
 pub const HLC_AHEAD_MAX: Duration = Duration::from_secs(60);
 
 const COUNTER_BITS: u32 = 16;

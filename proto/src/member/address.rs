@@ -20,15 +20,17 @@ use crate::time::Instant;
 
 /// Maximum number of candidate host addresses. Further addresses are ignored.
 pub const ADDRESSES_MAX: usize = 64;
-/// A peer that found this one has had so long to come in by the address that it was told. Shorter than the
-/// time between the first two questions to a seed, so that the second answer decides.
+/// Time that a peer which sent a hello is given to reach the advertised address, before this peer
+/// switches addresses. Shorter than the interval between the first two hellos to a seed, so that
+/// the second reply decides.
 const STRAY_FOR: Duration = Duration::from_millis(600);
-/// Members kept in mind that ask, and are not reached where they say; the first one gives way.
+/// Maximum number of unreachable members tracked. At the limit, the oldest is evicted.
 const UNREACHED_MAX: usize = 8;
-/// How long answers and members that are not reached are told of: they ask, and are asked, every
-/// quarter of a minute.
+/// How long hello replies and unreachable members are reported. Hellos repeat every 15 seconds, so
+/// a lasting condition is refreshed in time.
 const TOLD_FOR: Duration = Duration::from_secs(60);
-/// A peer that comes back from a split is not reached for a moment, which is no fault.
+/// How long a member must be unreachable before it is reported. A brief outage is normal while a
+/// partition heals.
 const UNREACHED_FOR: Duration = Duration::from_secs(5);
 
 /// The latest hello reply, kept to diagnose why a peer is isolated.
@@ -40,7 +42,7 @@ pub struct Answered {
     pub from: SocketAddr,
     /// The reply's destination address, which is this peer's address as the responder sees it.
     pub to: SocketAddr,
-    /// When.
+    /// When the reply arrived.
     at: Instant,
 }
 
@@ -57,9 +59,9 @@ pub struct Unreached {
 
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    /// Those of the host, the likeliest first; none where the peer was told which one to tell.
+    /// The host's addresses, most preferred first. Empty if the advertised address was configured.
     own: Vec<SocketAddr>,
-    /// Since when others find the peer at another of them, and nobody at the one that it tells.
+    /// Since when peers have reached this one only at a host address other than the advertised one.
     stray_since: Option<Instant>,
     answered: Option<Answered>,
     unreached: VecDeque<Unreached>,
@@ -72,7 +74,7 @@ impl Membership {
     /// If the advertised address is not in the list, the first one is advertised instead. Do not
     /// call this if an advertised address was configured.
     pub fn set_addresses(&mut self, now: Instant, mut own: Vec<SocketAddr>) {
-        // A host that has lost its network gets it back, mostly with the same address.
+        // Ignore an empty list: a host that lost its network usually gets the same address back.
         let Some(&first) = own.first().filter(|_| !self.has_left()) else { return };
         own.truncate(ADDRESSES_MAX);
         let is_kept = own.contains(&self.identity().addr);
@@ -80,12 +82,13 @@ impl Membership {
         if !is_kept {
             self.move_to(now, first);
         }
-        // The network has changed: a peer that could not be reached may be now.
+        // The network changed, so previously unreachable peers may be reachable now.
         self.contacts.ask_seeds(now);
         self.contacts.heal(now, &mut self.rng);
     }
 
-    /// Somebody's hello found this peer at `at`.
+    /// Records that a hello reached this peer at `addr`, and switches to that address if the
+    /// advertised one stays unreachable.
     pub(super) fn found_at(&mut self, now: Instant, at: SocketAddr) {
         let is_told = at == self.identity().addr;
         if is_told || self.live_len() > 0 || !self.addresses.own.contains(&at) {
@@ -102,7 +105,8 @@ impl Membership {
     fn move_to(&mut self, now: Instant, addr: SocketAddr) {
         self.addresses.stray_since = None;
         let own = self.identity();
-        // The record with the higher bump counts. A life without any left keeps its address.
+        // Peers prefer the identity with the higher rejoin count. If the count is exhausted, keep
+        // the current address.
         let Some(bump) = self.bump_seen.max(own.bump).checked_add(1) else { return };
         self.change_identity(now, Identity { addr, bump, ..own.clone() });
         self.events.push_back(MemberEvent::Moved { addr });
@@ -119,7 +123,7 @@ impl Membership {
         self.addresses.answered.as_ref().filter(|answered| now < answered.at + TOLD_FOR)
     }
 
-    /// A member that was declared down asks from an address that it does not tell.
+    /// Records a hello from a down member whose source address differs from its advertised address.
     pub(super) fn note_unreached(&mut self, now: Instant, who: &Identity, from: SocketAddr) {
         let is_down = |known: &super::view::Known| {
             known.state == MemberState::Down && known.id.identity().boot == who.boot

@@ -20,12 +20,13 @@ use super::identity::{FocaIdentity, Identity};
 use crate::id::{Boot, Label, PeerName};
 use crate::limits::{LABEL_BYTES_MAX, PEER_NAME_BYTES_MAX};
 
-/// The longest encoding of an identity: flags, name, IPv6 and port, boot, bump, two labels.
+/// Maximum encoded size of an identity: flags, name, IPv6 address and port, generation, rejoin
+/// count and two labels.
 pub(super) const IDENTITY_BYTES_MAX: usize =
     1 + (1 + PEER_NAME_BYTES_MAX) + 18 + 8 + 4 + 2 * (1 + LABEL_BYTES_MAX);
-/// The shortest member record: bounds what a record count can make us reserve.
+/// Minimum encoded size of a member record. Bounds the allocation that a record count can cause.
 const MEMBER_BYTES_MIN: usize = 1 + 2 + 6 + 8 + 3;
-/// The longest message without any member record: an indirect probe carries three identities.
+/// Maximum size of a message without member records. An indirect probe carries three identities.
 pub(super) const HEADER_BYTES_MAX: usize = 3 * IDENTITY_BYTES_MAX + 2 + 1 + 1 + 2;
 
 const FLAG_IPV6: u8 = 1;
@@ -58,7 +59,7 @@ pub enum DecodeError {
     Count,
 }
 
-/// Reads from the front of a slice; every method fails instead of reading past the end.
+/// A cursor over a byte slice. Every method fails rather than reading past the end.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -104,13 +105,13 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A short text; at most 255 bytes by its length field, then checked by the caller's type.
+    /// Reads a UTF-8 string with a one-byte length prefix. The caller validates its contents.
     fn text(&mut self) -> Result<&'a str, DecodeError> {
         let len = usize::from(self.u8()?);
         std::str::from_utf8(self.bytes(len)?).map_err(|_| DecodeError::Name)
     }
 
-    /// A label whose flag says it is there, hence not empty.
+    /// Reads an optional label. A label that is flagged as present must not be empty.
     fn label(&mut self, present: bool) -> Result<Label, DecodeError> {
         if !present {
             return Ok(Label::default());
@@ -192,7 +193,7 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Writes IP and port; the caller's flags say which family it is.
+/// Writes an IP address and port. The caller encodes the address family in its flags.
 pub(super) fn put_addr(out: &mut Vec<u8>, addr: SocketAddr) {
     match addr.ip() {
         IpAddr::V4(ip) => out.extend_from_slice(&ip.octets()),
@@ -254,7 +255,7 @@ fn put_header(out: &mut Vec<u8>, header: &Header<FocaIdentity>) -> Result<(), En
         Message::Feed => (7, None, None),
         Message::Gossip => (8, None, None),
         Message::TurnUndead => (9, None, None),
-        // Nothing of ours travels as foca's broadcasts: they are slow and have no repair.
+        // Weft does not use foca's broadcasts, which are slow and cannot recover from loss.
         Message::Broadcast => return Err(EncodeError::Broadcast),
     };
     out.push(kind);
@@ -265,7 +266,7 @@ fn put_header(out: &mut Vec<u8>, header: &Header<FocaIdentity>) -> Result<(), En
     Ok(())
 }
 
-/// A whole SWIM message, read before foca sees it.
+/// A complete SWIM message, decoded before it is passed to foca.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Packet {
     pub(super) header: Header<FocaIdentity>,
@@ -310,7 +311,7 @@ impl Packet {
     }
 }
 
-/// Why foca could not write something; it then leaves it for the next packet.
+/// An error from encoding an item. foca then defers the item to the next packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum EncodeError {
     #[error("membership message does not fit in the packet")]
@@ -319,7 +320,7 @@ pub(super) enum EncodeError {
     Broadcast,
 }
 
-/// Any failure of the codec, for foca's single error type.
+/// Combines decoding and encoding errors, because foca requires a single error type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum CodecError {
     #[error(transparent)]
@@ -328,10 +329,10 @@ pub(super) enum CodecError {
     Encode(#[from] EncodeError),
 }
 
-/// The codec foca writes and reads with.
+/// The [`foca::Codec`] implementation.
 #[derive(Debug, Default)]
 pub(super) struct Codec {
-    /// Items are written here first: a packet without room must be left untouched.
+    /// Items are encoded here first, because a packet must stay unchanged if the item does not fit.
     scratch: Vec<u8>,
 }
 
@@ -345,7 +346,7 @@ impl Codec {
     }
 }
 
-/// Reads one item from a buffer foca promises to be contiguous, and moves past it.
+/// Reads one item and advances `buf` past it. foca guarantees that the buffer is contiguous.
 fn take<T>(
     mut buf: impl Buf,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,

@@ -8,12 +8,13 @@ use foca::{Config, PeriodicParams};
 use super::codec::{HEADER_BYTES_MAX, IDENTITY_BYTES_MAX};
 use crate::limits::SWIM_BYTES_MAX;
 
-/// The longest header must fit, or probing would fail, and the longest news between two members.
+/// The longest header must fit, or probing would fail. So must the longest message with one member
+/// update.
 const _: () = assert!(HEADER_BYTES_MAX <= SWIM_BYTES_MAX);
 const _: () = assert!(3 * IDENTITY_BYTES_MAX + 2 + 1 + 2 + 3 <= SWIM_BYTES_MAX);
-/// Each member that hears news sends it on so many times, and once more each time the mesh grows
-/// e-fold: of ten thousand pieces of news about one then misses one member. A peer that misses a death
-/// hears of it when it next asks for all members, which may be half a minute later.
+/// Base number of times that each member retransmits an update. One transmission is added for each
+/// e-fold increase in mesh size, so that about one update in 10,000 misses a member. A peer that
+/// misses a failure learns of it at its next member list request, up to 30 seconds later.
 const TRANSMISSIONS_LEAST: u32 = 9;
 
 /// Timings and sizes of the membership protocol.
@@ -49,8 +50,9 @@ impl MemberConfig {
     #[must_use]
     pub const fn lan() -> Self {
         Self {
-            // Half a second, not one: how long nobody happens to probe the victim is most of the
-            // detection time in a small mesh, and costs two small packets a period to halve.
+            // In a small mesh, most of the detection time passes before the failed member is
+            // probed. Probing twice a second halves that time, at a cost of two small packets per
+            // period.
             probe_period: Duration::from_millis(500),
             probe_rtt: Duration::from_millis(150),
             probe_helpers: 3,
@@ -63,12 +65,12 @@ impl MemberConfig {
         }
     }
 
-    /// Settings for a mesh of `members`, ourselves included.
+    /// Returns foca's configuration for a mesh of `members` peers, including this one.
     ///
-    /// Integer logarithms, so that every machine computes the same.
+    /// Uses integer logarithms, so that the result is the same on every platform.
     pub(super) fn for_size(&self, members: usize) -> Config {
         let digits_x10 = (members.max(1).ilog2() * 3).max(10); // 10 * log10, at least 10
-        let e_folds = members.max(1).ilog2() * 7 / 10; // Two is e to the power of 0.7.
+        let e_folds = members.max(1).ilog2() * 7 / 10; // ln 2 is about 0.7.
         let transmissions = TRANSMISSIONS_LEAST + e_folds;
         let transmissions = u8::try_from(transmissions).unwrap_or(u8::MAX);
         let periodic = |frequency, members| {
@@ -79,9 +81,11 @@ impl MemberConfig {
             probe_rtt: self.probe_rtt,
             num_indirect_probes: at_least_one(self.probe_helpers),
             max_transmissions: NonZeroU8::new(transmissions).unwrap_or(NonZeroU8::MAX),
-            // A suspect is told by its accuser; the refutation alone has a longer way in a large mesh.
+            // The suspect is notified directly, so only its refutation takes longer to spread in a
+            // large mesh.
             suspect_to_down_after: self.suspect_to_down * (20 + digits_x10) / 30,
-            // The machine forgets members by itself, in one sweep instead of a timer for each.
+            // `Membership` removes down members in a periodic sweep, rather than with a timer for
+            // each.
             remove_down_after: None,
             max_packet_size: at_least_one(SWIM_BYTES_MAX),
             notify_down_members: true,

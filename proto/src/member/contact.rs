@@ -20,54 +20,60 @@ use crate::time::Instant;
 pub const SEEDS_MAX: usize = 256;
 /// Maximum number of down members to retry. At the limit, the one down longest is dropped.
 pub const DEAD_MAX: usize = 1_024;
-/// Asks that may be out at a time; the oldest number is forgotten, its answer then ignored.
+/// Maximum number of outstanding hello requests. At the limit, the oldest nonce is dropped and its
+/// reply is ignored.
 const NONCES_MAX: usize = 256;
-/// How long an answer may take: a delayed multicast answer over a slow link.
+/// How long a reply may take. Allows for a delayed reply to a multicast request over a slow link.
 const NONCE_LIFE: Duration = Duration::from_secs(5);
-/// Asks sent in one turn; what else is due waits up to a second. Bounds the burst after a pause.
+/// Maximum number of requests per poll. The rest are deferred by up to a second, which bounds the
+/// burst after a pause.
 const ASKS_PER_TURN: usize = 32;
-/// Processes that seem to have our name and have not been asked yet.
+/// Maximum number of suspected name conflicts that are checked at a time.
 const RIVALS_MAX: usize = 4;
 
-/// Seeds: from one second to a quarter of a minute; a mesh should form soon after its last peer. Who is alone does
-/// not slow down at first: where two of five packets get lost, one ask in three is answered.
+/// Seed retries back off from one second to 15, so that a mesh forms soon after its last peer
+/// starts. An isolated peer does not back off during the eager period, because at 40% packet loss
+/// only one request in three gets a reply.
 const SEED_FIRST: Duration = Duration::from_secs(1);
 const SEED_EAGER: Duration = Duration::from_secs(20);
 const SEED_LAST: Duration = Duration::from_secs(15);
-/// The dead: at first several times in a second, so that a split of a minute is over a second after
-/// the network is; then up to half a minute, or longer if there are so many that asking would be a
-/// load.
+/// Down members are retried more than once a second during the eager period, so that a one-minute
+/// partition heals within a second of the network. Retries then back off to 30 seconds, or longer
+/// if there are enough down members to cause load.
 const DEAD_FIRST: Duration = Duration::from_millis(600);
 const DEAD_EAGER: Duration = Duration::from_secs(120);
 const DEAD_LAST: Duration = Duration::from_secs(30);
-/// All members ask for the same dead: their pace falls with their number.
+/// Every member retries the same down members, so the minimum delay grows with the mesh size.
 const DEAD_PER_MEMBER: Duration = Duration::from_millis(10);
-/// At most ten asks a second to the dead.
+/// Limits requests to down members to ten per second.
 const DEAD_SPACING: Duration = Duration::from_millis(100);
-/// One remembered member back means that a split is healing: the rest is asked within this time.
+/// When one down member returns, a partition is probably healing. The others are retried within
+/// this time.
 const HEALING_SPREAD: Duration = Duration::from_millis(200);
-/// The first multicast asks, close together because a starting mesh is lonely, by time since on.
+/// Delays between the first multicast requests. They are short because a peer that has just started
+/// knows no members.
 const MULTICAST_FIRST: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(700)];
-/// Later ones: each member asks, so the period grows with their number.
+/// Every member sends multicast requests, so the later interval grows with the mesh size.
 const MULTICAST_PER_MEMBER: Duration = Duration::from_millis(60);
 const MULTICAST_MIN: Duration = Duration::from_secs(2);
 const MULTICAST_MAX: Duration = Duration::from_secs(60);
-/// Asks to a rival, and the time between them; silence after the last means the record is old.
+/// Number of requests to a suspected duplicate of this peer's name. If none gets a reply, the
+/// record is outdated.
 const RIVAL_TRIES: u32 = 3;
 const RIVAL_PERIOD: Duration = Duration::from_millis(500);
 
-/// How often a member of a mesh of `members` greets by multicast, once it has settled.
+/// Returns the steady-state interval between multicast hellos in a mesh of `members` peers.
 pub(super) fn multicast_period(members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     MULTICAST_PER_MEMBER.saturating_mul(members).clamp(MULTICAST_MIN, MULTICAST_MAX)
 }
 
-/// What a contact is. The order decides who goes first when several are due together.
+/// Identifies a contact. The variant order breaks ties between contacts that are due together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ContactKey {
     Multicast,
-    /// A record with our name at an address and boot that are not ours.
+    /// A record with this peer's name, but with another address and generation.
     Rival(SocketAddr, Boot),
     Seed(SocketAddr),
     Dead(PeerId),
@@ -89,20 +95,21 @@ struct Nonce {
     many: bool,
 }
 
-/// What is due.
+/// An action that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Send an ask there.
+    /// Send a hello request to the target.
     Ask(Target),
-    /// Nobody answered for a record with our name and this boot: it is an old one of ours.
+    /// No process replied for the record with this peer's name and this generation, so it belongs
+    /// to an earlier process.
     RivalSilent(Boot),
 }
 
-/// The schedule.
+/// The schedule of hello requests, and the nonces that await a reply.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     contacts: BTreeMap<ContactKey, Contact>,
-    /// The same contacts by time.
+    /// Index of `contacts` by deadline.
     due: BTreeSet<(Instant, ContactKey)>,
     nonces: VecDeque<Nonce>,
 }
@@ -128,7 +135,8 @@ impl Contacts {
         self.put(key, Contact { to, next: now + first, delay, tries: 0, added: now });
     }
 
-    /// Replaces the seeds. New ones are asked at once; those that stay keep their schedule.
+    /// Replaces the seeds. New seeds are contacted immediately, and existing ones keep their
+    /// schedule.
     pub(super) fn set_seeds(&mut self, now: Instant, mut seeds: Vec<SocketAddr>, own: SocketAddr) {
         seeds.sort_unstable();
         seeds.dedup();
@@ -160,7 +168,7 @@ impl Contacts {
         }
     }
 
-    /// Remembers a member that went down.
+    /// Starts retrying a member that was declared down.
     pub(super) fn remember(&mut self, now: Instant, peer: PeerId, addr: SocketAddr) {
         let key = ContactKey::Dead(peer);
         if !self.contacts.contains_key(&key) && self.dead_len() >= DEAD_MAX {
@@ -173,12 +181,13 @@ impl Contacts {
         self.add(now, key, Target::Addr(addr), DEAD_FIRST, DEAD_FIRST);
     }
 
-    /// A member is back, or left on purpose. `true` if it was remembered as dead.
+    /// Stops retrying a member that returned or left gracefully. Returns `true` if it was being
+    /// retried.
     pub(super) fn forget(&mut self, peer: PeerId) -> bool {
         self.remove(ContactKey::Dead(peer))
     }
 
-    /// Asks the seeds again now, and then as often as at first.
+    /// Contacts all seeds immediately and resets their backoff.
     pub(super) fn ask_seeds(&mut self, now: Instant) {
         let is_seed = |(key, _): &(&ContactKey, &Contact)| matches!(key, ContactKey::Seed(_));
         let seeds: Vec<(ContactKey, Target)> =
@@ -188,10 +197,10 @@ impl Contacts {
         }
     }
 
-    /// Asks all the dead again soon.
+    /// Retries all down members soon and resets their backoff.
     pub(super) fn heal(&mut self, now: Instant, rng: &mut Xoshiro256PlusPlus) {
         let dead: Vec<(ContactKey, Contact)> = self.dead().map(|(k, c)| (*k, *c)).collect();
-        // With very many, keep to the pace that bounds the load.
+        // With many down members, the rate limit determines the spread.
         let spread = HEALING_SPREAD.max(DEAD_SPACING * u32::try_from(dead.len()).unwrap_or(1));
         for (key, mut contact) in dead {
             let soon = now + random_below(rng, spread);
@@ -203,7 +212,7 @@ impl Contacts {
         }
     }
 
-    /// Takes up the question whether a record with our name belongs to a live process.
+    /// Starts checking whether a record with this peer's name belongs to a live process.
     pub(super) fn suspect_rival(&mut self, now: Instant, addr: SocketAddr, boot: Boot) {
         let key = ContactKey::Rival(addr, boot);
         let rivals =
@@ -213,7 +222,7 @@ impl Contacts {
         }
     }
 
-    /// The question is answered, or no longer matters.
+    /// Cancels all name conflict checks.
     pub(super) fn forget_rivals(&mut self) {
         let is_rival = |key: &ContactKey| matches!(key, ContactKey::Rival(..));
         let rivals: Vec<ContactKey> = self.contacts.keys().copied().filter(is_rival).collect();
@@ -222,8 +231,10 @@ impl Contacts {
         }
     }
 
-    /// Everything that is due, with the schedule moved on. `live` tells the addresses of live
-    /// members, `members` how many there are with us.
+    /// Returns the actions that are due and reschedules their contacts.
+    ///
+    /// `is_live` tests whether an address belongs to a live member. `members` is the mesh size,
+    /// including this peer.
     pub(super) fn poll(
         &mut self,
         now: Instant,
@@ -298,7 +309,7 @@ impl Contacts {
         ask.then_some(Step::Ask(contact.to))
     }
 
-    /// A number for a new ask to `to`.
+    /// Generates and records the nonce for a new request to `to`.
     pub(super) fn nonce(&mut self, now: Instant, rng: &mut Xoshiro256PlusPlus, to: Target) -> u64 {
         self.expire(now);
         if self.nonces.len() >= NONCES_MAX {
@@ -310,7 +321,8 @@ impl Contacts {
         number
     }
 
-    /// Whether an ask with this number is out. One address answers once, a group many times.
+    /// Returns `true` if a request with this nonce is outstanding. A unicast nonce is consumed,
+    /// while a multicast nonce accepts many replies.
     pub(super) fn answered(&mut self, now: Instant, number: u64) -> bool {
         self.expire(now);
         let Some(at) = self.nonces.iter().position(|nonce| nonce.number == number) else {
@@ -322,7 +334,8 @@ impl Contacts {
         true
     }
 
-    /// Whether this number is one of ours: an ask of ours came back to us.
+    /// Returns `true` if this peer generated the nonce, which identifies a request that looped
+    /// back.
     pub(super) fn is_own(&self, number: u64) -> bool {
         self.nonces.iter().any(|nonce| nonce.number == number)
     }
@@ -350,7 +363,11 @@ impl Contacts {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert_eq!(self.contacts.len(), self.due.len(), "each contact has one time");
+        assert_eq!(
+            self.contacts.len(),
+            self.due.len(),
+            "every contact must have exactly one deadline"
+        );
         for (key, contact) in &self.contacts {
             assert!(self.due.contains(&(contact.next, *key)), "{key:?} is not in the schedule");
         }
@@ -363,12 +380,12 @@ fn grow(delay: Duration, most: Duration) -> Duration {
     (delay * 3 / 2).min(most)
 }
 
-/// A quarter more or less, so that peers that started together don't stay together.
+/// Varies `delay` by up to 25% either way, to desynchronize peers that started together.
 fn jitter(rng: &mut Xoshiro256PlusPlus, delay: Duration) -> Duration {
     delay * 3 / 4 + random_below(rng, delay / 2)
 }
 
-/// Uniform in `0..=most`.
+/// Returns a uniformly random duration in `0..=max`.
 pub(super) fn random_below(rng: &mut Xoshiro256PlusPlus, most: Duration) -> Duration {
     let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(rng.random_range(0..=nanos))

@@ -40,7 +40,7 @@ impl Identity {
         Origin { peer: self.peer(), boot: self.boot }
     }
 
-    /// Whether the two differ in nothing but how often the member was declared down.
+    /// Returns `true` if the identities are equal, ignoring the rejoin count.
     #[must_use]
     pub(super) fn same_life(&self, other: &Self) -> bool {
         self.boot == other.boot
@@ -72,7 +72,7 @@ impl MemberState {
     }
 }
 
-/// An [`Identity`] as foca holds it.
+/// An [`Identity`] in the form that foca stores.
 #[derive(Clone, Debug)]
 pub(super) struct FocaIdentity(Arc<Inner>);
 
@@ -96,13 +96,14 @@ impl FocaIdentity {
         self.0.peer
     }
 
-    /// Whether this record was written by the member itself on its way out.
+    /// Returns `true` if the member issued this record itself, while leaving gracefully.
     pub(super) fn leaving(&self) -> bool {
         self.0.leaving
     }
 
-    /// Newer lives and newer bumps win; leaving wins over staying. What follows only decides
-    /// between two processes that claim one name and one boot, and must not tie.
+    /// Returns the sort key for conflict resolution. A higher generation wins, then a higher rejoin
+    /// count, then the leaving flag. The other fields only break ties between two processes with
+    /// the same name and generation.
     fn rank(&self) -> impl Ord + '_ {
         let Identity { name, addr, boot, bump, region, zone } = self.identity();
         (*boot, *bump, self.leaving(), *addr, region, zone, name)
@@ -128,11 +129,12 @@ impl PartialEq for FocaIdentity {
 impl Eq for FocaIdentity {}
 
 impl foca::Identity for FocaIdentity {
-    /// The hash of the name stands for the name here as it does in every stream's origin.
+    /// foca identifies a member by the hash of its name, as stream origins do.
     type Addr = PeerId;
 
-    /// foca would take a new identity at once, each time somebody says we are down. When another
-    /// process holds our name that never ends, so the machine renews by itself, with a back-off.
+    /// Returns `None`, because `Membership` rejoins by itself, with backoff. foca would renew the
+    /// identity immediately each time it is declared down, which never ends if another process has
+    /// the same name.
     fn renew(&self) -> Option<Self> {
         None
     }

@@ -9,22 +9,24 @@ use foca::Incarnation;
 
 use crate::time::Instant;
 
-/// The worst score: probes and suspicions then take five times as long.
+/// The worst score, at which probe intervals and suspicion timeouts are five times as long.
 const SCORE_MAX: u32 = 4;
-/// Timers that fire this late mean that the process did not run: an answer may be waiting.
+/// A timer that fires later than this indicates that the process was paused, so replies may be
+/// waiting in the socket.
 pub(super) const LATE: Duration = Duration::from_millis(50);
 
-/// How well this peer itself does.
+/// This peer's own health score. Zero is healthy.
 #[derive(Debug, Default)]
 pub(super) struct LocalHealth {
     score: u32,
     heard_at: Instant,
-    /// Which of our incarnations was last accused: the same news comes many times.
+    /// The incarnation of this peer that was last suspected. Gossip repeats each suspicion, which
+    /// must count only once.
     accused: Option<Incarnation>,
 }
 
 impl LocalHealth {
-    /// How many times as long as usual things take; 1 in good health.
+    /// Returns the multiplier for probe intervals and timeouts, which is 1 when healthy.
     pub(super) const fn patience(&self) -> u32 {
         self.score + 1
     }
@@ -33,32 +35,32 @@ impl LocalHealth {
         self.score = (self.score + 1).min(SCORE_MAX);
     }
 
-    /// A packet came from a member.
+    /// Records that a packet arrived from a member.
     pub(super) fn heard(&mut self, now: Instant) {
         self.heard_at = now;
     }
 
-    /// A probe of ours was answered.
+    /// Records that a probe was acknowledged.
     pub(super) fn answered(&mut self) {
         self.score = self.score.saturating_sub(1);
     }
 
-    /// A probe of ours failed that took `period`. With no one of `others` heard in that time, it may
-    /// well be us.
+    /// Records a failed probe that took `period`. If there are `others` and none sent anything in
+    /// that time, the fault is probably local.
     pub(super) fn probe_failed(&mut self, now: Instant, others: usize, period: Duration) {
         if others > 0 && now >= self.heard_at + period {
             self.worse();
         }
     }
 
-    /// Timers fire this late.
+    /// Records how late a timer fired.
     pub(super) fn late(&mut self, by: Duration) {
         if by > LATE {
             self.worse();
         }
     }
 
-    /// Another member suspects us.
+    /// Records that another member suspects this peer.
     pub(super) fn accused(&mut self, incarnation: Incarnation) {
         if self.accused != Some(incarnation) {
             self.accused = Some(incarnation);

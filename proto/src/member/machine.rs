@@ -29,9 +29,10 @@ use crate::time::Instant;
 /// linearly. At the limit, the member that has been gone longest is forgotten. If all are live, new
 /// members are rejected.
 pub const MEMBERS_MAX: usize = 8_192;
-/// How often members that have been gone for long are looked for.
+/// Interval between sweeps for members that have been down or absent for a long time.
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
-/// A joiner asks one member after the other for its members, until so many brought nothing new.
+/// A joining peer requests member lists from random members, until this many consecutive requests
+/// reveal no new member.
 const CATCH_UP_PATIENCE: u32 = 10;
 const CATCH_UP_PERIOD: Duration = Duration::from_millis(25);
 /// The reason a membership message was ignored.
@@ -84,20 +85,21 @@ pub struct Membership {
     pub(super) transmits: Transmits,
     pub(super) events: VecDeque<MemberEvent>,
     pub(super) rng: Xoshiro256PlusPlus,
-    /// Conflicts that were reported, and when: at most a few, the oldest is forgotten.
+    /// Recently reported name conflicts and their times, oldest first. Bounded to a few entries.
     pub(super) conflicts: VecDeque<(SocketAddr, Boot, Instant)>,
-    /// The highest boot that was reported as being above ours.
+    /// The highest generation reported in a `BootBehind` event.
     pub(super) behind: Option<Boot>,
-    /// Our next bump is above this: somebody remembers it for our boot.
+    /// The highest rejoin count that any peer is known to have for this generation. The next rejoin
+    /// must exceed it.
     pub(super) bump_seen: u32,
     pub(super) rejoin_delay: Duration,
     pub(super) rejoined_at: Option<Instant>,
     catching_up: bool,
     asks_without_news: u32,
-    /// Declared down and not back yet.
+    /// Whether this peer was declared down and has not rejoined yet.
     pub(super) defunct: bool,
     pub(super) left: bool,
-    /// The mesh size foca's settings are for.
+    /// The mesh size that foca's configuration was computed for.
     sized_for: usize,
 }
 
@@ -158,16 +160,16 @@ impl Membership {
         if bytes.len() > max {
             return Err(MemberError::TooLong { len: bytes.len(), max });
         }
-        // foca declares down whoever else it hears of under our name, and forgets to bound its
-        // list: so the message is read here first, and foca gets what it may know.
+        // foca declares down any other identity with this peer's name, and does not bound its
+        // member list. The message is therefore decoded and filtered before foca sees it.
         let mut packet = Packet::decode(bytes)?;
         if packet.header.src.peer() == self.id.peer() {
             self.handle_namesake(now, &packet.header.src, true);
             return Err(MemberError::Namesake);
         }
         if self.defunct && packet.header.message == Message::TurnUndead {
-            // We know, and are on our way back. foca would tell the sender the same if it takes it
-            // for down, and the two would go on without end.
+            // A rejoin is already pending. If foca considers the sender down, it would reply with
+            // the same message, and the two peers would loop forever.
             return Ok(());
         }
         self.check_room(now, packet.header.src.peer())?;
@@ -184,26 +186,33 @@ impl Membership {
             self.foca.handle_data(&packet.encode(), &mut self.outbox)
         };
         self.settle(now);
-        // Only what was new to foca: it may rightly hold a member down that others still list.
+        // Count only members that foca accepted. It may correctly consider a member down that other
+        // peers still list.
         if feed && self.view.live_len() > live_before {
             self.note_news(now);
         }
         result.map_err(|_| MemberError::OutOfPlace)
     }
 
-    /// Joins an unknown sender that speaks to the process which had this address before. foca ignores it, and where all others have
-    /// restarted nobody else tells it of us: it would find the mesh only when it has declared them down, ten seconds and more later.
+    /// Announces this peer to an unknown sender that addresses the previous process at this
+    /// address.
+    ///
+    /// foca ignores such messages. If all other peers have restarted, the sender has no other way
+    /// to learn of this one, and would find the mesh only after declaring them all down, ten
+    /// seconds or more later.
     fn greet_survivor(&mut self, now: Instant, packet: &Packet) {
         let foca::Header { src, dst, message, .. } = &packet.header;
         let is_for_another = dst.identity().origin() != self.identity().origin();
         let is_unknown = self.view.get(src.peer()).is_none() && !src.leaving();
-        // Two that mistake each other must not announce themselves without end.
+        // Never answer an announcement, or two peers with outdated identities of each other would
+        // loop forever.
         if is_for_another && is_unknown && *message != Message::Announce {
             self.announce(now, src.identity());
         }
     }
 
-    /// Whether foca may see a record: not of a namesake, and not of one too many.
+    /// Returns `true` if a member record may be passed to foca. Rejects other identities with this
+    /// peer's name, and new members beyond the limit.
     fn may_know(&mut self, now: Instant, member: &Member<FocaIdentity>) -> bool {
         let id = member.id();
         if *id == self.id {
@@ -216,7 +225,8 @@ impl Membership {
         self.check_room(now, id.peer()).is_ok()
     }
 
-    /// Room for `peer`, made by forgetting who has been gone longest.
+    /// Ensures that there is capacity for `peer`, if necessary by removing the member that has been
+    /// down or absent longest.
     fn check_room(&mut self, now: Instant, peer: PeerId) -> Result<(), MemberError> {
         let records = self.foca.iter_membership_state().len();
         if records < MEMBERS_MAX || self.view.get(peer).is_some() {
@@ -266,30 +276,32 @@ impl Membership {
     }
 
     fn handle_swim_timer(&mut self, now: Instant, timer: Timer<FocaIdentity>) {
-        // foca 2.0.0 tells a suspect that it is down when its time is up, even if it has refuted
-        // in the meantime, and so throws out the living. Such a timer has no other effect.
+        // When the timer expires, foca 2.0.0 notifies the suspect that it is down even if it has
+        // refuted the suspicion, which evicts a live member. Such a timer has no other effect, so
+        // it can be dropped.
         if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer
             && !stands(&self.foca, member_id, *incarnation)
         {
             return;
         }
         let probe = matches!(timer, Timer::ProbeRandomMember(_)).then(|| timer.clone());
-        // Errors here mean that time stood still in the middle of a probe, which foca repairs.
+        // An error means that the process was paused during a probe, which foca recovers from.
         let result = self.foca.handle_timer(timer, &mut self.outbox);
         self.settle(now);
         if let Some(probe) = probe
             && result.is_err()
             && !self.timers.probe_armed()
         {
-            // Nothing else restarts the detector.
+            // Without this timer, the failure detector would stop permanently.
             self.timers.set_swim(now, probe, self.config.probe_period);
         }
     }
 
-    /// Asks one more member for its members, while that still brings news.
+    /// Requests the member list from another random member, as long as such requests reveal new
+    /// members.
     ///
-    /// A joiner's first answer holds about a dozen of them; at a thousand, hearing of the rest by
-    /// being probed would take minutes.
+    /// The first response to a joining peer lists about a dozen members. In a mesh of 1,000,
+    /// learning the rest from their probes would take minutes.
     fn catch_up(&mut self, now: Instant) {
         let live = self.view.live_len();
         if live == 0 || self.asks_without_news >= CATCH_UP_PATIENCE {
@@ -299,7 +311,7 @@ impl Membership {
         self.asks_without_news += 1;
         let chosen = self.view.live().nth(self.rng.random_range(0..live)).cloned();
         if let Some(id) = chosen {
-            // Fails only if the codec does, which has room for an announcement.
+            // Only encoding can fail, and an announcement always fits.
             let _ = self.foca.announce(id, &mut self.outbox);
         }
         self.timers.set(now + CATCH_UP_PERIOD, Due::CatchUp);
@@ -414,7 +426,7 @@ impl Membership {
             let Acquaintance(id) = member.into();
             let member = Member::alive(id);
             if self.may_know(now, &member) {
-                // With this codec, applying cannot fail.
+                // Cannot fail with this codec.
                 let _ = self.foca.apply_many([member].into_iter(), false, &mut self.outbox);
                 self.settle(now);
             }
@@ -458,17 +470,17 @@ impl Membership {
         self.transmits.push(MemberTransmit { to, peer: None, body: MemberBody::Hello(hello) });
     }
 
-    /// Starts the SWIM join with somebody who answered.
+    /// Starts a SWIM join with a peer that replied to a hello.
     pub(crate) fn announce(&mut self, now: Instant, identity: &Identity) {
         let id = FocaIdentity::new(identity.clone(), false);
         if self.check_room(now, id.peer()).is_ok() {
-            // Fails only if the codec does, which has room for an announcement.
+            // Only encoding can fail, and an announcement always fits.
             let _ = self.foca.announce(id, &mut self.outbox);
             self.settle(now);
         }
     }
 
-    /// Deals with what the last call into foca produced.
+    /// Processes the timers, packets and notifications that the last call into foca produced.
     pub(super) fn settle(&mut self, now: Instant) {
         loop {
             while let Some((timer, after)) = self.outbox.timers.pop_front() {
@@ -477,14 +489,14 @@ impl Membership {
             while let Some((to, bytes)) = self.outbox.sends.pop_front() {
                 self.send_swim(&to, bytes);
             }
-            // A notice may lead to another call into foca, so each is followed by a fresh look.
+            // Handling a notification can call into foca again, so drain the outbox after each one.
             let Some(notice) = self.outbox.notices.pop_front() else { break };
             self.handle_notice(now, notice);
         }
         let members = self.view.live_len() + 1;
         if members != self.sized_for {
             self.sized_for = members;
-            // Refused only for fields that don't depend on the size.
+            // foca only rejects changes to fields that do not depend on the mesh size.
             let _ = self.foca.set_config(self.config.for_size(members));
         }
     }
@@ -497,7 +509,7 @@ impl Membership {
         if let Notice::Up(id) | Notice::Renamed(_, id) = &notice
             && id.leaving()
         {
-            // It is on its way out whatever else is on the way; foca should not count on it.
+            // The member is leaving regardless of any messages in flight, so mark it down in foca.
             let gone = std::iter::once(Member::down(id.clone()));
             let _ = self.foca.apply_many(gone, true, &mut self.outbox);
         }
@@ -523,7 +535,7 @@ impl Membership {
         }
     }
 
-    /// Forgets who has been gone for long, and suspicions that are over.
+    /// Removes members that have been down or absent for a long time, and resolved suspicions.
     fn sweep(&mut self, now: Instant) {
         self.note_gone(now);
         let foca = &self.foca;
@@ -541,7 +553,8 @@ impl Membership {
         self.timers.set(now + SWEEP_PERIOD, Due::Sweep);
     }
 
-    /// foca doesn't tell of members that were never live here; they are dated when first seen.
+    /// Adds foca's down members to the view, timestamped when first seen. foca sends no
+    /// notification for members that were never live on this peer.
     fn note_gone(&mut self, now: Instant) {
         for member in self.foca.iter_membership_state() {
             if member.state() == State::Down {
@@ -552,7 +565,7 @@ impl Membership {
 
     fn forget(&mut self, id: FocaIdentity) {
         self.view.forget(id.peer());
-        // Removing a record can't fail.
+        // Removing a record cannot fail.
         let _ = self.foca.handle_timer(Timer::RemoveDown(id), &mut self.outbox);
     }
 
@@ -562,8 +575,8 @@ impl Membership {
         self.health.check_invariants();
         self.suspicions.check_invariants();
         assert!(self.outbox.notices.is_empty() && self.outbox.timers.is_empty());
-        assert!(self.view.get(self.id.peer()).is_none(), "we are not our own member");
-        // Room is made before a packet is taken, not between its records.
+        assert!(self.view.get(self.id.peer()).is_none(), "the view must not contain this peer");
+        // Capacity is checked before a packet is applied, so one packet's records can exceed it.
         let most = MEMBERS_MAX + SWIM_BYTES_MAX;
         assert!(self.foca.iter_membership_state().len() <= most && self.view.len() <= most);
         assert!(self.transmits.len() <= super::transmit::TRANSMITS_MAX);
@@ -572,13 +585,19 @@ impl Membership {
         }
         assert_eq!(self.foca.identity(), &self.id);
         assert_eq!(self.view.live().count(), self.view.live_len());
-        assert_eq!(self.foca.num_members(), self.view.live_len(), "foca and the view agree");
+        assert_eq!(self.foca.num_members(), self.view.live_len(), "foca and the view must agree");
         for member in self.foca.iter_members() {
             let known = self.view.get(member.id().peer());
             assert!(known.is_some_and(|known| known.id == *member.id() && known.state.is_live()));
-            assert!(!self.contacts.is_remembered(member.id().peer()), "live, so not dead");
+            assert!(
+                !self.contacts.is_remembered(member.id().peer()),
+                "live member must not be retried"
+            );
         }
         let probing = self.timers.probe_armed();
-        assert!(probing || self.defunct || self.view.live_len() == 0, "the detector runs");
+        assert!(
+            probing || self.defunct || self.view.live_len() == 0,
+            "the probe timer must be armed"
+        );
     }
 }

@@ -21,15 +21,15 @@ use super::view::MemberEvent;
 use crate::id::Boot;
 use crate::time::Instant;
 
-/// A conflict is reported again after this long, if it is still there.
+/// Interval after which an ongoing conflict is reported again.
 const CONFLICT_REPEAT: Duration = Duration::from_secs(60);
-/// Conflicts remembered as reported.
+/// Maximum number of reported conflicts that are remembered.
 const CONFLICTS_MAX: usize = 8;
-/// About so many members answer a multicast ask; with fewer members all do.
+/// Expected number of members that reply to a multicast request. In a smaller mesh, all reply.
 const MULTICAST_ANSWERS: usize = 8;
-/// Answers to multicast asks are spread over this for each ten members.
+/// Replies to a multicast request are randomly delayed by up to this time for every ten members.
 const ANSWER_SPREAD: Duration = Duration::from_millis(20);
-/// Answers held back at a time; askers ask again.
+/// Maximum number of delayed replies. Further replies are dropped, and the requesters retry.
 const ANSWERS_HELD_MAX: usize = 64;
 
 impl Membership {
@@ -115,7 +115,7 @@ impl Membership {
         }
         let own = self.identity();
         if hello.from.name == own.name {
-            // One of our own addresses may be among the seeds under another name.
+            // A seed may be another address of this very process.
             if hello.from.boot != own.boot || hello.from.addr != own.addr {
                 self.contacts.forget_rivals();
                 self.report_conflict(now, &hello.from);
@@ -132,7 +132,7 @@ impl Membership {
         self.announce(now, &hello.from);
     }
 
-    /// Looks at a record or sender with our name that is not this very life.
+    /// Handles a member record or sender that has this peer's name but another identity.
     pub(super) fn handle_namesake(&mut self, now: Instant, id: &FocaIdentity, live: bool) {
         let Identity { addr, boot, bump, .. } = *id.identity();
         self.handle_seen(now, Seen { boot, bump, addr, live: live && !id.leaving() });
@@ -141,7 +141,9 @@ impl Membership {
     fn handle_seen(&mut self, now: Instant, seen: Seen) {
         let own = self.identity();
         if (seen.boot, seen.bump) < (own.boot, own.bump) {
-            return; // An older record of ours, or a namesake that will hear from others about us.
+            // An outdated record of this peer, or a duplicate that will learn of this peer from
+            // others.
+            return;
         }
         if seen.live && seen.addr != own.addr {
             self.suspect_rival(now, seen.addr, seen.boot);
@@ -187,7 +189,7 @@ impl Membership {
         }
     }
 
-    /// Reports a boot above ours, once.
+    /// Reports a generation higher than this peer's, unless it has already been reported.
     pub(super) fn report_behind(&mut self, seen: Boot) {
         if seen > self.identity().boot && self.behind.is_none_or(|reported| seen > reported) {
             self.behind = Some(seen);

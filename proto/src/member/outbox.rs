@@ -7,17 +7,17 @@ use foca::{Notification, Runtime, Timer};
 
 use super::identity::FocaIdentity;
 
-/// A change of the member list, as foca tells it.
+/// An owned copy of a foca notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Notice {
     Up(FocaIdentity),
     Down(FocaIdentity),
     Renamed(FocaIdentity, FocaIdentity),
-    /// We were declared down, or could not refute a suspicion any more.
+    /// This peer was declared down, or can no longer refute a suspicion.
     Defunct,
 }
 
-/// Filled during a call, emptied right after it.
+/// The outputs of one call into foca. Drained immediately after the call.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     pub(super) sends: VecDeque<(FocaIdentity, Vec<u8>)>,
@@ -32,7 +32,8 @@ impl Runtime<FocaIdentity> for Outbox {
             Notification::MemberDown(id) => Notice::Down(id.clone()),
             Notification::Rename(old, new) => Notice::Renamed(old.clone(), new.clone()),
             Notification::Defunct => Notice::Defunct,
-            // Being alone or not changes nothing here, and rejoining is done by the machine.
+            // Whether this peer is alone does not matter here, and `Membership` handles rejoining
+            // itself.
             Notification::Active | Notification::Idle | Notification::Rejoin(_) => return,
         });
     }

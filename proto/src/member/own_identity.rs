@@ -15,18 +15,19 @@ use super::view::MemberEvent;
 use crate::id::{Boot, PeerName};
 use crate::time::Instant;
 
-/// Live members a leaver tells by itself; they tell the rest.
+/// Maximum number of live members that a leaving peer notifies directly. They gossip to the rest.
 const FAREWELLS_MAX: usize = 32;
-/// Goodbyes after the first, against loss, and the time between them.
+/// Number of times that the leave notification is repeated, in case of packet loss.
 const FAREWELL_REPEATS: u8 = 2;
 const FAREWELL_PERIOD: Duration = Duration::from_millis(150);
-/// Being declared down again soon after coming back is answered ever more slowly: the cause is
-/// then a namesake or an older boot, which coming back does not cure.
+/// Bounds of the backoff for a peer that is declared down soon after rejoining. The cause is then a
+/// duplicate name or an outdated generation, which rejoining does not fix.
 const REJOIN_FIRST: Duration = Duration::from_secs(1);
 const REJOIN_LAST: Duration = Duration::from_secs(30);
-/// After this long in peace the next return is immediate again.
+/// Time since the last rejoin after which the backoff is reset.
 const REJOIN_QUIET: Duration = Duration::from_secs(60);
-/// Members asked why, when we were declared down.
+/// Number of members that are sent a hello when this peer is declared down. Their replies reveal
+/// any newer record of its name.
 const DEFUNCT_ASKS: usize = 3;
 
 impl Membership {
@@ -46,7 +47,7 @@ impl Membership {
         if self.left || name == self.identity().name {
             return;
         }
-        // What was met under the old name is no longer about us.
+        // Conflicts over the old name do not apply to the new one.
         self.contacts.forget_rivals();
         self.conflicts.clear();
         (self.bump_seen, self.behind) = (0, None);
@@ -91,7 +92,7 @@ impl Membership {
         self.left
     }
 
-    /// Somebody says that we are down: find out why, and come back.
+    /// Handles being declared down: sends hellos to find the cause, and rejoins with backoff.
     pub(super) fn handle_defunct(&mut self, now: Instant) {
         if self.defunct {
             return;
@@ -118,7 +119,7 @@ impl Membership {
         }
         let own = self.identity();
         let Some(bump) = self.bump_seen.max(own.bump).checked_add(1) else {
-            // This life has no bumps left; only a new boot helps.
+            // The rejoin count is exhausted, so a new generation is needed.
             self.events.push_back(MemberEvent::BootBehind { seen: own.boot });
             return;
         };
@@ -131,8 +132,8 @@ impl Membership {
         self.defunct = false;
         self.bump_seen = self.bump_seen.max(identity.bump);
         self.id = FocaIdentity::new(identity, false);
-        // Refused only if nothing changed. foca stops probing with the change and starts again
-        // when it next looks at its members, which the empty update makes it do.
+        // Fails only if the identity is unchanged. The change stops foca's probing until it next
+        // examines its members, which the empty update triggers.
         let _ = self.foca.change_identity(self.id.clone(), &mut self.outbox);
         let _ = self.foca.apply_many(std::iter::empty(), false, &mut self.outbox);
         self.settle(now);

@@ -23,11 +23,11 @@ use super::timers::Due;
 use crate::id::PeerId;
 use crate::time::Instant;
 
-/// Members that share a suspicion, besides the accuser, before it is as short as it gets.
+/// Number of confirmations from other members at which a suspicion reaches its minimum timeout.
 const CONFIRMATIONS: usize = 2;
-/// Suspicions under way that are kept in mind; those beyond it last their longest.
+/// Maximum number of tracked suspicions. Untracked ones use the maximum timeout.
 const SUSPICIONS_MAX: usize = 1_024;
-/// A suspect is told again this often: some times before the verdict, however short that is.
+/// Interval between notifications to a suspect. Several fit in even the shortest suspicion timeout.
 const TELL_EVERY: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
@@ -35,10 +35,10 @@ struct Suspicion {
     incarnation: Incarnation,
     timer: Timer<FocaIdentity>,
     since: Instant,
-    /// How long it lasts when it is confirmed.
+    /// The timeout once the suspicion is fully confirmed.
     least: Duration,
     by: BTreeSet<PeerId>,
-    /// Until when its verdict was put off, which happens once, because it came late.
+    /// The extended deadline, if the timeout fired late. It is extended only once.
     postponed: Option<Instant>,
 }
 
@@ -50,19 +50,20 @@ impl Suspicion {
         }
     }
 
-    /// Whether it is of this member: a member that came back after a verdict counts from zero again.
+    /// Returns `true` if the suspicion is of this identity and incarnation. The incarnation alone
+    /// is not enough, because it restarts from zero when a member rejoins.
     fn is_of(&self, suspect: &FocaIdentity, incarnation: Incarnation) -> bool {
         self.incarnation == incarnation && self.suspect() == Some(suspect)
     }
 }
 
-/// The suspicions of this peer.
+/// The suspicions that this peer has raised, by suspect.
 #[derive(Debug, Default)]
 pub(super) struct Suspicions(BTreeMap<PeerId, Suspicion>);
 
-/// How long a suspicion lasts: from twice its least time when nobody else shares it, down to that
-/// least time, falling with the logarithm of those who do. With fewer others than
-/// [`CONFIRMATIONS`] fewer are enough.
+/// Returns the suspicion timeout, which falls logarithmically from twice `min_timeout` without
+/// confirmations to `min_timeout`. If there are fewer than [`CONFIRMATIONS`] other members, fewer
+/// confirmations suffice.
 fn lasts(least: Duration, by: usize, others: usize) -> Duration {
     match (by.min(CONFIRMATIONS), others.min(CONFIRMATIONS)) {
         (by, most) if by >= most => least,
@@ -73,9 +74,10 @@ fn lasts(least: Duration, by: usize, others: usize) -> Duration {
 }
 
 impl Suspicions {
-    /// Until when a verdict is put off. One that comes late is, once and by `pause`: the process did not
-    /// run, and has not heard yet what it would judge by. A suspicion may have several timers, and all of them
-    /// wait.
+    /// Returns the extended deadline of a suspicion timer, or `None` if the timer should fire now.
+    ///
+    /// A timer that fires late is extended once, by `extension`: the process was paused, so a
+    /// refutation may still be unread. The extension applies to all timers of the suspicion.
     pub(super) fn postponed(
         &mut self,
         now: Instant,
@@ -94,8 +96,8 @@ impl Suspicions {
         held.postponed.filter(|&until| now < until)
     }
 
-    /// A probe of ours failed and foca asks for a verdict after `least`. Returns after which time to
-    /// give it. `others` are the live members besides us and the suspect.
+    /// Starts a suspicion after a failed probe, and returns its unconfirmed timeout. `others` is
+    /// the number of live members besides this peer and the suspect.
     pub(super) fn suspect(
         &mut self,
         now: Instant,
@@ -107,7 +109,7 @@ impl Suspicions {
             let room = self.0.len() < SUSPICIONS_MAX;
             let held = self.0.get(&member_id.peer());
             if held.is_some_and(|held| held.is_of(member_id, *incarnation)) {
-                // The first verdict stands; foca asks again with each probe that fails.
+                // foca sets a timer for every failed probe. Keep the original suspicion.
                 return lasts(least, 0, others);
             }
             if room || held.is_some() {
@@ -121,8 +123,8 @@ impl Suspicions {
         lasts(least, 0, others)
     }
 
-    /// A member passes on that `suspect` is under suspicion. Returns the verdict's timer and when it
-    /// is due now, if that brings it forward.
+    /// Records that member `from` also suspects `suspect`. Returns the suspicion's timer and its
+    /// new deadline if the confirmation counts.
     pub(super) fn confirmed(
         &mut self,
         by: PeerId,
@@ -138,13 +140,13 @@ impl Suspicions {
         counts.then(|| (held.timer.clone(), held.since + lasts(held.least, held.by.len(), others)))
     }
 
-    /// Whom we suspect under this number, and in which incarnation.
+    /// Returns the suspected identity and incarnation of `peer`, if any.
     fn suspected(&self, peer: PeerId) -> Option<(FocaIdentity, Incarnation)> {
         let held = self.0.get(&peer)?;
         Some((held.suspect()?.clone(), held.incarnation))
     }
 
-    /// Drops suspicions that are over. `stands` tells whether one still is.
+    /// Removes the suspicions for which `is_active` returns `false`.
     pub(super) fn settle(&mut self, mut stands: impl FnMut(&FocaIdentity, Incarnation) -> bool) {
         self.0.retain(|_, suspicion| {
             suspicion.suspect().is_some_and(|suspect| stands(suspect, suspicion.incarnation))
@@ -159,7 +161,8 @@ impl Suspicions {
 }
 
 impl Membership {
-    /// What a packet says of probes and suspicions.
+    /// Updates local health and suspicions from the acknowledgements and member records in a
+    /// packet.
     pub(super) fn weigh(&mut self, now: Instant, packet: &Packet) {
         let from = packet.header.src.peer();
         self.health.heard(now);
@@ -179,7 +182,7 @@ impl Membership {
         }
     }
 
-    /// Takes up one of foca's timers, with the patience that our own state calls for.
+    /// Schedules one of foca's timers, scaled by the local health multiplier.
     pub(super) fn arm(&mut self, now: Instant, timer: Timer<FocaIdentity>, after: Duration) {
         let after = match &timer {
             Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
@@ -190,7 +193,8 @@ impl Membership {
                     |held: &(FocaIdentity, Incarnation)| *held == (suspect.clone(), incarnation);
                 let is_news =
                     !self.suspicions.suspected(suspect.peer()).as_ref().is_some_and(is_held);
-                // foca has one time for all; here a shared suspicion takes less, and a lone one twice that.
+                // foca has one fixed timeout. A confirmed suspicion takes less, and an unconfirmed
+                // one takes twice as long as a confirmed one.
                 let least = after * 3 / 4 * self.health.patience();
                 self.health.probe_failed(now, others, period);
                 let lasts = self.suspicions.suspect(now, &timer, least, others);
@@ -208,7 +212,7 @@ impl Membership {
         self.timers.set_swim(now, timer, after);
     }
 
-    /// Tells a member again that we suspect it, while we do.
+    /// Repeats the notification to a suspect, if it is still suspected.
     pub(super) fn tell_again(&mut self, now: Instant, peer: PeerId) {
         let suspected = self.suspicions.suspected(peer);
         let stands =
@@ -219,7 +223,7 @@ impl Membership {
         }
     }
 
-    /// Tells a member that we suspect it, so that it can refute at once.
+    /// Notifies a member that it is suspected, so that it can refute immediately.
     fn tell_suspect(&mut self, suspect: FocaIdentity, incarnation: Incarnation) {
         let header = Header {
             src: self.id.clone(),
@@ -232,7 +236,7 @@ impl Membership {
     }
 }
 
-/// Whether a member is still under this suspicion.
+/// Returns `true` if foca still suspects this identity and incarnation.
 pub(super) fn stands(foca: &Swim, id: &FocaIdentity, incarnation: Incarnation) -> bool {
     foca.iter_membership_state().any(|member| {
         member.state() == State::Suspect && member.incarnation() == incarnation && member.id() == id
@@ -271,9 +275,9 @@ mod tests {
         let mut suspicions = Suspicions::default();
         suspicions.suspect(Instant::ZERO, &timer, second, 3);
         let mut postponed = |now, is_late| suspicions.postponed(now, &timer, is_late, second);
-        assert_eq!(postponed(now, false), None, "in time");
+        assert_eq!(postponed(now, false), None, "a punctual timer must not be extended");
         let until = Some(now + second);
         assert_eq!([postponed(now, true), postponed(now, true)], [until, until]);
-        assert_eq!(postponed(now + second, true), None, "once");
+        assert_eq!(postponed(now + second, true), None, "the deadline must be extended only once");
     }
 }

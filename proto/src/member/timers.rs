@@ -16,22 +16,23 @@ use super::transmit::MemberTransmit;
 use crate::id::PeerId;
 use crate::time::Instant;
 
-/// Something that is due.
+/// The action to run when a timer fires.
 #[derive(Clone, Debug)]
 pub(super) enum Due {
-    /// foca asked for it.
+    /// A timer that foca requested.
     Swim(Timer<FocaIdentity>),
-    /// Come back with a new identity after having been declared down.
+    /// Rejoin with a new identity after being declared down.
     Rejoin,
-    /// Forget members that have been gone for long.
+    /// Remove members that have been down or absent for a long time.
     Sweep,
-    /// Ask another member for its members.
+    /// Request another member's member list.
     CatchUp,
-    /// Say goodbye once more; the number of times left.
+    /// Repeat the leave notification. Contains the number of repeats that remain.
     LeaveAgain(u8),
-    /// Tell a member again that we suspect it.
+    /// Repeat the notification to a suspect.
     Tell(PeerId),
-    /// An answer to a multicast ask, held back so that not all answer at once.
+    /// Send a reply to a multicast request, which was delayed so that members do not all reply at
+    /// once.
     Answer(Box<MemberTransmit>),
 }
 
@@ -76,7 +77,7 @@ impl PartialEq for Entry {
 
 impl Eq for Entry {}
 
-/// The table.
+/// A priority queue of timers, ordered by deadline.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Entry>>,
@@ -90,8 +91,8 @@ impl Timers {
         self.heap.push(Reverse(Entry { at, number: self.set, due }));
     }
 
-    /// Takes one of foca's timers. A probe with a new token starts a new cycle: timers with
-    /// another token would be ignored by foca and are dropped here, which bounds the table.
+    /// Schedules one of foca's timers. A probe timer with a new token starts a new cycle. foca
+    /// ignores timers with other tokens, so they are dropped, which bounds the queue.
     pub(super) fn set_swim(&mut self, now: Instant, timer: Timer<FocaIdentity>, after: Duration) {
         if let Timer::ProbeRandomMember(token) = &timer
             && self.token != Some(*token)
@@ -117,7 +118,7 @@ impl Timers {
         self.heap.pop().map(|Reverse(entry)| entry.due)
     }
 
-    /// Whether the probe that keeps the detector going is armed.
+    /// Returns `true` if the probe timer, which drives the failure detector, is scheduled.
     pub(super) fn probe_armed(&self) -> bool {
         self.heap.iter().any(|Reverse(entry)| match &entry.due {
             Due::Swim(Timer::ProbeRandomMember(token)) => self.token == Some(*token),

@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use super::hello::Hello;
 use crate::id::PeerId;
 
-/// Messages waiting for [`poll_transmit`](super::Membership::poll_transmit): a burst of asks to
-/// every remembered address and a packet to every helper fit many times. Drivers empty the queue
-/// after each input, so this is reached only when they don't; the newest is then dropped and
-/// counted, which the protocol treats as loss.
+/// Maximum number of messages waiting for [`poll_transmit`](super::Membership::poll_transmit).
+///
+/// A burst of hellos to every known address, plus a packet to every indirect prober, fits many
+/// times over. The limit is reached only if the driver fails to drain the queue after each input.
+/// The newest message is then dropped and counted, which the protocol treats as packet loss.
 pub(super) const TRANSMITS_MAX: usize = 4_096;
 
 /// The destination of a message.
@@ -41,7 +42,7 @@ pub struct MemberTransmit {
     pub body: MemberBody,
 }
 
-/// The queue.
+/// A bounded queue of outgoing messages.
 #[derive(Debug, Default)]
 pub(super) struct Transmits {
     queue: VecDeque<MemberTransmit>,

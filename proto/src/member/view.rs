@@ -59,13 +59,13 @@ pub enum MemberEvent {
 #[derive(Clone, Debug)]
 pub(super) struct Known {
     pub(super) id: FocaIdentity,
-    /// `Alive` stands for suspects too; foca doesn't announce suspicions.
+    /// The member's state. Suspects are `Alive`, because foca does not report suspicions.
     pub(super) state: MemberState,
-    /// Since when it is in that state.
+    /// When the member entered this state.
     pub(super) since: Instant,
 }
 
-/// All members but ourselves, by name hash.
+/// All members except this peer, by peer ID.
 #[derive(Debug, Default)]
 pub(super) struct View {
     members: BTreeMap<PeerId, Known>,
@@ -81,7 +81,7 @@ impl View {
         self.members.len()
     }
 
-    /// How many are live.
+    /// Returns the number of live members.
     pub(super) const fn live_len(&self) -> usize {
         self.live
     }
@@ -94,7 +94,7 @@ impl View {
         self.members.values()
     }
 
-    /// Takes note of a record that never was live here, so that it can be forgotten in time.
+    /// Adds a member that was never live on this peer, so that it is eventually removed.
     pub(super) fn note_gone(&mut self, now: Instant, id: &FocaIdentity) {
         let state = if id.leaving() { MemberState::Left } else { MemberState::Down };
         self.members.entry(id.peer()).or_insert_with(|| Known {
@@ -112,7 +112,7 @@ impl View {
         }
     }
 
-    /// Applies a notice; what changed goes to `events`.
+    /// Applies a notification from foca, and appends the resulting changes to `events`.
     pub(super) fn apply(
         &mut self,
         now: Instant,

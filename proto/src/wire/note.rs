@@ -113,7 +113,7 @@ impl Targets {
     }
 }
 
-/// Kind, run and length of a part.
+/// Size of a part's header (kind, run and length), in bytes.
 const PART_HEADER_BYTES: usize = 5;
 const PART_REASON: u8 = 1;
 const PART_URGENT: u8 = 2;
@@ -125,12 +125,13 @@ const PART_TRACE: u8 = 8;
 const PART_REGION: u8 = 9;
 const PART_REGIONS: u8 = 10;
 const PART_VIA: u8 = 11;
-/// Between the names of zones and regions, which can't contain it.
+/// Separator between zone or region names, which cannot contain it.
 const SPACE: u8 = b' ';
 const PART_GROUP: u8 = 6;
 
 impl Note {
-    /// Bytes it takes in a batch, at most; where the notes begin, as well.
+    /// Returns an upper bound on the note's encoded size, including the batch's offset of the
+    /// notes.
     pub(crate) fn wire_bytes_max(&self) -> usize {
         const PARTS: usize = 11;
         let reason = self.reason.as_ref().map_or(0, |reason| reason.len());
@@ -146,12 +147,12 @@ impl Note {
     }
 }
 
-/// Appends the parts of the note on run `run` of a batch.
+/// Appends the encoded parts of the note for the run with index `run`.
 pub(crate) fn put_note(run: usize, note: &Note, out: &mut Vec<u8>) {
     let mut put = |kind, bytes: &[u8]| {
         out.put_u8(kind);
-        out.put_u16(u16::try_from(run).expect("invariant: no more runs than records"));
-        out.put_u16(u16::try_from(bytes.len()).expect("invariant: parts are short"));
+        out.put_u16(u16::try_from(run).expect("invariant: a batch has no more runs than records"));
+        out.put_u16(u16::try_from(bytes.len()).expect("invariant: a part is shorter than 64 KiB"));
         out.extend_from_slice(bytes);
     };
     if let Some(reason) = &note.reason {
@@ -197,17 +198,17 @@ fn names(labels: &[Label]) -> Vec<u8> {
     names.join(&SPACE)
 }
 
-/// Whether a text has names with single spaces between them, not too many.
+/// Returns `true` if `text` is at most [`TARGETS_MAX`] valid names, separated by single spaces.
 fn has_names(text: &str) -> bool {
     let valid = |name: &str| !name.is_empty() && Label::new(name).is_ok();
     text.split(' ').count() <= TARGETS_MAX && text.split(' ').all(valid)
 }
 
-/// The notes of a batch, as they travel.
+/// The encoded notes of a batch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Notes(Option<Arc<[u8]>>);
 
-/// One part, read.
+/// A decoded part of a note.
 struct Part<'a> {
     run: usize,
     says: Says<'a>,
@@ -225,7 +226,7 @@ enum Says<'a> {
     Region(&'a str),
     Regions(&'a str),
     Via(&'a str),
-    /// Of a kind that a later peer gave a meaning.
+    /// A kind of part that was added in a later version.
     Unknown,
 }
 
@@ -279,7 +280,8 @@ impl Notes {
         self.0.as_deref().unwrap_or_default()
     }
 
-    /// `None` unless all parts are whole, and about `runs` runs in order (W-11).
+    /// Checks that every part is well formed, and that the run indices are in order and less than
+    /// `runs` (W-11). Returns `None` otherwise.
     pub(crate) fn check(&self, runs: usize) -> Option<()> {
         let (mut reader, mut least) = (Reader::new(self.bytes()), 0);
         while !reader.is_empty() {
@@ -290,7 +292,7 @@ impl Notes {
         Some(())
     }
 
-    /// Whether a run is urgent.
+    /// Returns `true` if any run is urgent.
     pub(crate) fn is_urgent(&self) -> bool {
         let mut reader = Reader::new(self.bytes());
         while let Ok(part) = next(&mut reader) {
@@ -301,7 +303,7 @@ impl Notes {
         false
     }
 
-    /// To ask for the note on one run after another.
+    /// Returns a cursor that decodes the note of each run in turn.
     pub(crate) fn iter(&self) -> NoteCursor<'_> {
         NoteCursor(Reader::new(self.bytes()))
     }
@@ -311,7 +313,7 @@ impl Notes {
 pub(crate) struct NoteCursor<'a>(Reader<'a>);
 
 impl NoteCursor<'_> {
-    /// What is said of a run. Runs are to be asked for in order.
+    /// Returns the note of a run, if it has one. Must be called in ascending order of runs.
     pub(crate) fn of(&mut self, run: usize) -> Option<Note> {
         let mut note = None;
         loop {
@@ -390,23 +392,23 @@ mod tests {
     fn w11_notes_that_can_not_be_are_refused() {
         let long = [b'a'; REASON_BYTES_MAX + 1];
         for (bad, why) in [
-            (parts(&[(1, 0, b"")]), "an empty reason"),
-            (parts(&[(1, 0, &long)]), "too long a reason"),
-            (parts(&[(1, 0, b"\xff")]), "no text"),
-            (parts(&[(4, 0, b"")]), "no peers"),
-            (parts(&[(4, 0, b"1234567")]), "a part of a peer"),
+            (parts(&[(1, 0, b"")]), "empty reason"),
+            (parts(&[(1, 0, &long)]), "reason too long"),
+            (parts(&[(1, 0, b"\xff")]), "reason is not UTF-8"),
+            (parts(&[(4, 0, b"")]), "empty peer list"),
+            (parts(&[(4, 0, b"1234567")]), "truncated peer ID"),
             (parts(&[(4, 0, &[1; 8 * (TARGETS_MAX + 1)])]), "too many peers"),
-            (parts(&[(5, 0, b"")]), "no zone"),
-            (parts(&[(5, 0, b"a  b")]), "a zone without a name"),
+            (parts(&[(5, 0, b"")]), "empty zone list"),
+            (parts(&[(5, 0, b"a  b")]), "empty zone name"),
             (parts(&[(5, 0, "a ".repeat(TARGETS_MAX).as_bytes())]), "too many zones"),
-            (parts(&[(8, 0, &[0; 24])]), "a part of a trace"),
-            (parts(&[(9, 0, b"a b")]), "no name of a region"),
-            (parts(&[(10, 0, b"a  b")]), "a region without a name"),
-            (parts(&[(11, 0, b"")]), "passed no region"),
+            (parts(&[(8, 0, &[0; 24])]), "truncated trace context"),
+            (parts(&[(9, 0, b"a b")]), "invalid region name"),
+            (parts(&[(10, 0, b"a  b")]), "empty region name"),
+            (parts(&[(11, 0, b"")]), "empty transit region list"),
             (parts(&[(10, 0, "a ".repeat(TARGETS_MAX).as_bytes())]), "too many regions"),
-            (parts(&[(2, 1, b"")]), "a run that is not there"),
+            (parts(&[(2, 1, b"")]), "run index out of range"),
             (parts(&[(2, 1, b""), (2, 0, b"")]), "not in order"),
-            (Notes::new([1, 0, 0, 9, 0].as_slice().into()), "cut off"),
+            (Notes::new([1, 0, 0, 9, 0].as_slice().into()), "truncated part"),
         ] {
             let runs = if why == "not in order" { 2 } else { 1 };
             assert_eq!(bad.check(runs), None, "{why}");

@@ -74,7 +74,7 @@ impl RecordKind {
         Self::ALL.get(usize::from(byte)).copied().unwrap_or(Self::Namespace)
     }
 
-    /// Whether a hash does not say what is meant.
+    /// Returns `true` if records of this kind need their full text, because a hash is not enough.
     pub(crate) const fn needs_text(self) -> bool {
         !matches!(self, Self::Key | Self::Namespace | Self::Cascade)
     }

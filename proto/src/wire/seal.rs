@@ -34,7 +34,7 @@ fn plain_tag(clear: &[u8], body: &[u8]) -> [u8; PLAIN_TAG_BYTES] {
 
 /// Appends an eight-byte checksum, which detects corruption but not tampering (W-5).
 ///
-/// `packet[..body_at]` is the encoded header, and the rest is the body.
+/// `packet[..body_offset]` is the encoded header, and the rest is the body.
 pub fn seal_plain(packet: &mut Vec<u8>, body_at: usize) {
     let (clear, body) = packet.split_at(body_at);
     let tag = plain_tag(clear, body);
@@ -96,14 +96,14 @@ enum Machine {
     ChaCha(ChaCha20Poly1305),
 }
 
-/// What the ciphers keep is wiped when they are dropped, as long as their crates are asked to.
+/// Asserts that the ciphers zeroize their keys on drop, which depends on their crates' features.
 const _: fn() = || {
     const fn is_wiped<T: ZeroizeOnDrop>() {}
     is_wiped::<Aes256Gcm>();
     is_wiped::<ChaCha20Poly1305>();
 };
 
-/// One sender's key under one key of the ring, ready to use. Wiped when dropped.
+/// The cipher for one sender and one key of the keyring. Zeroized on drop.
 pub(crate) struct Cipher {
     machine: Machine,
     id: KeyId,
@@ -140,8 +140,10 @@ impl Cipher {
         self.suite
     }
 
-    /// Closes a packet in place: `packet[..body_at]` is the header, which is covered, the rest
-    /// the body. `counter` must not have been used with other bytes.
+    /// Encrypts a packet in place and appends the authentication tag.
+    ///
+    /// `packet[..body_offset]` is the header, which is authenticated but not encrypted. `counter`
+    /// must never be reused for different contents.
     pub(crate) fn seal(&self, counter: u64, packet: &mut Vec<u8>, body_at: usize) {
         let (clear, body) = packet.split_at_mut(body_at);
         let tag = match &self.machine {
@@ -151,7 +153,7 @@ impl Cipher {
         packet.extend_from_slice(&tag);
     }
 
-    /// Checks `sealed` and writes the opened body into `body`, which is cleared first.
+    /// Authenticates `payload` and decrypts it into `body`, which is cleared first.
     pub(crate) fn open(
         &self,
         counter: u64,
@@ -169,7 +171,7 @@ impl Cipher {
     }
 }
 
-/// 32 zero bits, then the counter.
+/// Builds a nonce from 32 zero bits followed by the packet counter.
 fn nonce(counter: u64) -> [u8; 12] {
     let mut nonce = [0; 12];
     nonce[4..].copy_from_slice(&counter.to_le_bytes());
@@ -246,7 +248,7 @@ mod tests {
             };
             assert_eq!(open(cipher(suite, 7, 9), 5, &packet, &mut body), Ok(()));
             assert_eq!(body[..], [3; 1_000]);
-            assert_eq!(body.as_ptr() as usize % 16, 0, "batches are read in place");
+            assert_eq!(body.as_ptr() as usize % 16, 0, "body must be aligned for zero-copy reads");
             let bad = Err(DropReason::BadTag);
             assert_eq!(open(cipher(suite, 7, 9), 6, &packet, &mut body), bad);
             assert_eq!(open(cipher(suite, 7, 8), 5, &packet, &mut body), bad);

@@ -13,16 +13,17 @@ pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a key or field, in bytes. Each fragment of a large value repeats the key.
 pub const VALUE_KEY_BYTES_MAX: usize = 32_000;
 const _: () = assert!(VALUE_KEY_BYTES_MAX + PIECE_BYTES + 64 <= KEY_BYTES_MAX);
-/// Bytes of a text beside these: what replaces many shares takes most.
+/// Maximum size of a record's text beyond its key and value, in bytes. The largest case is a change
+/// that replaces many shares.
 const BESIDE_BYTES_MAX: usize = 128 << 10;
-/// Bytes that a record has of a text that is too long for one.
+/// Size of each fragment of a text that is too long for one record, in bytes.
 const PIECE_BYTES: usize = 32 << 10;
 /// Maximum number of fragments of one write.
 pub const PIECES_MAX: usize = (VALUE_BYTES_MAX + BESIDE_BYTES_MAX).div_ceil(PIECE_BYTES);
-/// Set in the byte that says what happened, where a record of another mesh said it first.
+/// Set in the operation byte if the change was imported from another region.
 const IS_COPY: u8 = 0x80;
-/// Maximum version, which no clock reaches before the year 6429. The limit leaves room for later
-/// writes to get a greater version.
+/// Maximum version, which no clock reaches before the year 6429. The limit ensures that a later
+/// write can get a greater version.
 pub const VERSION_MAX: u64 = 1 << 63;
 
 /// A change to a replicated value.
@@ -53,7 +54,7 @@ pub enum ValueChange<'a> {
     },
     /// Deletes the value.
     Delete,
-    /// Deletes all values that have a lower version.
+    /// Deletes all values that have this version or a lower one.
     Clear,
     /// Sets one writer's CRDT state (its share), which is merged with that of other writers.
     Share {
@@ -178,7 +179,9 @@ impl<'a> RecordRanges<'a> {
     pub fn ranges(self) -> impl Iterator<Item = RecordRange> + 'a {
         self.0.as_chunks::<{ RecordRanges::RANGE_BYTES }>().0.iter().map(|range| {
             let [peer, boot, lo, hi] = [0, 8, 16, 24].map(|at| {
-                u64::from_le_bytes(*range[at..].first_chunk().expect("invariant: within it"))
+                u64::from_le_bytes(
+                    *range[at..].first_chunk().expect("invariant: the offset is within the range"),
+                )
             });
             (Origin { peer: PeerId(peer), boot: Boot(boot) }, lo, hi)
         })
@@ -201,7 +204,7 @@ impl<'a> ValueRecord<'a> {
             (Some(RecordRanges::read(of)?.ranges().next()?), rest)
         };
         let mut rest = Reader::new(rest);
-        // What has a length before it.
+        // Reads a length-prefixed field.
         let mut next = || rest.u16().and_then(|len| rest.take(len.into())).ok();
         let is_short = |field: &&[u8]| field.len() <= VALUE_KEY_BYTES_MAX;
         let change = match what & !IS_COPY {
@@ -308,7 +311,7 @@ impl<'a> ValueRecord<'a> {
         len.div_ceil(PIECE_BYTES)
     }
 
-    /// Encodes fragment `at` of a text that is too long for one record. Returns `None` after the
+    /// Encodes fragment `index` of a text that is too long for one record. Returns `None` after the
     /// last fragment.
     #[must_use]
     pub fn piece(text: &'a [u8], number: u32, at: usize) -> Option<Vec<u8>> {
@@ -326,7 +329,8 @@ impl<'a> ValueRecord<'a> {
         !matches!(Self::read(text), Some(Self { change: ValueChange::Piece { place, .. }, .. }) if is_first(place))
     }
 
-    /// The text without what it sets, for a log that has no room for it.
+    /// Returns the text with its value removed, to save space in the log. Returns `None` if the
+    /// text is malformed or carries no value.
     pub(crate) fn cut(text: &'a [u8]) -> Option<Vec<u8>> {
         let read = Self::read(text)
             .filter(|read| read.change.adds() || matches!(read.change, ValueChange::Piece { .. }));

@@ -1,4 +1,4 @@
-//! A network in a box: many machines, packets in flight, seeded loss, one virtual clock.
+//! A simulated network of membership state machines, with seeded packet loss and a virtual clock.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,9 +13,10 @@ use crate::limits::SWIM_BYTES_MAX;
 use crate::member::{Hello, Identity, MemberBody, MemberConfig, MemberEvent, Membership, Target};
 use crate::time::Instant;
 
-/// Bytes around each message on the wire: IP, UDP, our header, seal and section heads.
+/// Per-message overhead on the wire: IP, UDP, packet and section headers, and the authentication
+/// tag.
 const OVERHEAD_BYTES: u64 = 110;
-/// What a socket holds for a process that is stopped.
+/// Number of packets that a paused process's socket buffers.
 const SOCKET_PACKETS: usize = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,7 +29,7 @@ pub(super) enum Life {
 pub(super) struct Peer {
     pub(super) machine: Membership,
     pub(super) life: Life,
-    /// Peers in different groups don't hear each other.
+    /// The peer's side of a partition. Peers in different groups cannot communicate.
     pub(super) group: u32,
     pub(super) events: Vec<(Instant, MemberEvent)>,
     pub(super) sent_packets: u64,
@@ -49,7 +50,7 @@ pub(super) struct Mesh {
     pub(super) now: Instant,
     pub(super) peers: Vec<Peer>,
     pub(super) loss_permille: u32,
-    /// A peer whose link loses this many of a thousand packets, either way.
+    /// A peer with a lossy link, and its loss rate per thousand packets in both directions.
     pub(super) bad_link: Option<(usize, u32)>,
     pub(super) config: MemberConfig,
     flights: BTreeMap<(Instant, u64), Flight>,
@@ -88,7 +89,7 @@ impl Mesh {
         }
     }
 
-    /// `n` peers that are given the first one's address, started within a second.
+    /// Creates a converged mesh of `n` peers, started within one second and seeded with the first.
     pub(super) fn joined(n: usize, seed: u64) -> Self {
         let mut mesh = Self::new(seed);
         for i in 0..n {
@@ -96,7 +97,9 @@ impl Mesh {
             if i > 0 {
                 mesh.seed(peer, 1_000);
             }
-            mesh.run(Duration::from_millis(1_000 / u64::try_from(n).expect("small")));
+            mesh.run(Duration::from_millis(
+                1_000 / u64::try_from(n).expect("peer count fits in u64"),
+            ));
         }
         mesh.run(secs(10));
         mesh.assert_agreed();
@@ -104,7 +107,7 @@ impl Mesh {
     }
 
     pub(super) fn start(&mut self, name: &str, port: usize, boot: u64) -> usize {
-        let identity = identity(name, u16::try_from(port).expect("a port"), boot);
+        let identity = identity(name, u16::try_from(port).expect("port fits in u16"), boot);
         let seed = self.rng.random();
         let machine = Membership::new(identity, self.config.clone(), seed, self.now);
         self.peers.push(Peer {
@@ -124,7 +127,7 @@ impl Mesh {
         self.with(peer, |machine, now| machine.set_seeds(now, vec![addr]));
     }
 
-    /// Gives an input to a machine and collects what comes out.
+    /// Passes an input to a peer's state machine and collects its outputs.
     pub(super) fn with<T>(
         &mut self,
         peer: usize,
@@ -154,7 +157,7 @@ impl Mesh {
             assert!(bytes.len() <= SWIM_BYTES_MAX);
             self.peers[peer].sent_packets += 1;
             self.peers[peer].sent_bytes +=
-                OVERHEAD_BYTES + u64::try_from(bytes.len()).expect("small");
+                OVERHEAD_BYTES + u64::try_from(bytes.len()).expect("length fits in u64");
             let multicast = transmit.to == Target::Multicast;
             for to in 0..self.peers.len() {
                 let own = self.peers[to].machine.identity().addr;
@@ -190,11 +193,12 @@ impl Mesh {
             }
             Life::Running if flight.hello => {
                 let from = self.peers[flight.from].machine.identity().addr;
-                let hello = Hello::decode(&flight.bytes).expect("ours");
+                let hello =
+                    Hello::decode(&flight.bytes).expect("simulated peers send valid hellos");
                 self.with(to, |m, now| m.handle_hello(now, hello, from, flight.multicast));
             }
             Life::Running => {
-                // Refusals are part of life: namesakes, for one.
+                // Rejections are expected, for example for duplicate names.
                 let _ = self.with(to, |machine, now| machine.handle_packet(now, &flight.bytes));
             }
         }
@@ -225,7 +229,7 @@ impl Mesh {
             }
             self.now = self.now.max(at);
             if is_flight {
-                let (_, flight) = self.flights.pop_first().expect("peeked");
+                let (_, flight) = self.flights.pop_first().expect("a packet is in flight");
                 self.land(flight);
             } else if let Some((_, peer)) = timer {
                 self.with(peer, Membership::handle_timeout);
@@ -234,7 +238,8 @@ impl Mesh {
         self.now = end;
     }
 
-    /// Runs until `done`, at most for `limit`; how long it took.
+    /// Runs until `done` returns `true`, and returns the elapsed time. Returns `None` after
+    /// `limit`.
     pub(super) fn run_until(
         &mut self,
         limit: Duration,
@@ -250,7 +255,8 @@ impl Mesh {
         Some(self.now.saturating_since(start))
     }
 
-    /// Whether all running peers have each other, in their present lives, and nobody else.
+    /// Returns `true` if every running peer's live members are exactly the current identities of
+    /// the other running peers.
     pub(super) fn agreed(&self) -> bool {
         let running = || self.peers.iter().filter(|peer| peer.life == Life::Running);
         running().all(|peer| {
@@ -269,10 +275,10 @@ impl Mesh {
             let names: Vec<_> = peer.machine.live().map(|live| (&live.name, live.bump)).collect();
             eprintln!("{:?} sees {names:?}", peer.machine.identity().name);
         }
-        assert!(self.agreed(), "all running peers see each other and nobody else");
+        assert!(self.agreed(), "membership must converge");
     }
 
-    /// Events of one peer since `from`.
+    /// Returns a peer's events since `from`.
     pub(super) fn events_since(&self, peer: usize, from: Instant) -> Vec<&MemberEvent> {
         let events = self.peers[peer].events.iter();
         events.filter(|(at, _)| *at >= from).map(|(_, event)| event).collect()
@@ -282,12 +288,12 @@ impl Mesh {
         self.transcript.finish()
     }
 
-    /// Bytes a peer sends each second, on average over `duration`.
+    /// Runs for `duration`, and returns the average bytes per second that each peer sent.
     pub(super) fn bytes_per_second(&mut self, duration: Duration) -> u64 {
         let total = |mesh: &Self| mesh.peers.iter().map(|peer| peer.sent_bytes).sum::<u64>();
         let before = total(self);
         self.run(duration);
-        let peers = u64::try_from(self.peers.len()).expect("small");
+        let peers = u64::try_from(self.peers.len()).expect("peer count fits in u64");
         (total(self) - before) / peers / duration.as_secs()
     }
 }

@@ -1,4 +1,4 @@
-//! Membership machines against each other in virtual time, and against bytes from anywhere.
+//! Membership tests: simulated meshes in virtual time, and encoding and decoding of packets.
 
 mod mesh;
 mod packets;

@@ -1,4 +1,4 @@
-//! Bytes: what we write we read back, and what others write can't hurt.
+//! Property tests for the membership codec: round trips, and robustness against arbitrary input.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -19,7 +19,9 @@ fn addrs() -> impl Strategy<Value = SocketAddr> {
     let v6 = any::<[u8; 16]>().prop_map(|ip| IpAddr::V6(Ipv6Addr::from(ip)));
     (prop_oneof![v4, v6], 1_u16..)
         .prop_map(|(ip, port)| SocketAddr::new(ip, port))
-        .prop_filter("an address of a host", |a| !a.ip().is_unspecified() && !a.ip().is_multicast())
+        .prop_filter("must be a unicast address", |a| {
+            !a.ip().is_unspecified() && !a.ip().is_multicast()
+        })
 }
 
 fn identities() -> impl Strategy<Value = Identity> {
@@ -88,11 +90,12 @@ fn hellos() -> impl Strategy<Value = Hello> {
     )
 }
 
-/// Any bytes: an error or a message, never a panic; what decodes encodes to the same bytes.
+/// Checks that arbitrary bytes cause no panic, and that anything that decodes encodes to the same
+/// bytes.
 fn check_bytes(bytes: &[u8]) {
     if let Ok(packet) = Packet::decode(bytes) {
         let encoded = packet.encode();
-        // A message may come without a count of records; it is written with one.
+        // The record count is optional when decoding, but always written when encoding.
         assert!(encoded == bytes || encoded.strip_suffix(&[0, 0]) == Some(bytes));
     }
     if let Ok(hello) = Hello::decode(bytes) {
@@ -121,17 +124,17 @@ proptest! {
     fn foca_reads_and_writes_what_we_do(packet in packets()) {
         let mut codec = Codec::default();
         let mut written = Vec::new();
-        codec.encode_header(&packet.header, &mut written).expect("room and valid");
+        codec.encode_header(&packet.header, &mut written).expect("header encodes");
         prop_assert!(written.len() <= HEADER_BYTES_MAX);
         let mut rest = &written[..];
-        prop_assert_eq!(codec.decode_header(&mut rest).expect("room and valid"), packet.header);
+        prop_assert_eq!(codec.decode_header(&mut rest).expect("header decodes"), packet.header);
         prop_assert!(rest.is_empty());
         for member in &packet.members {
             written.clear();
-            codec.encode_member(member, &mut written).expect("room and valid");
+            codec.encode_member(member, &mut written).expect("member encodes");
             prop_assert!(written.len() <= IDENTITY_BYTES_MAX + 3);
             let mut rest = &written[..];
-            prop_assert_eq!(&codec.decode_member(&mut rest).expect("room and valid"), member);
+            prop_assert_eq!(&codec.decode_member(&mut rest).expect("member decodes"), member);
             prop_assert!(rest.is_empty());
         }
     }
@@ -166,7 +169,7 @@ proptest! {
         check_bytes(&bytes);
     }
 
-    /// Well-formed messages of all kinds, many to one machine, with time passing.
+    /// Sends many well-formed messages of all kinds to one state machine while time advances.
     #[test]
     fn hostile_members_are_harmless(
         packets in proptest::collection::vec((packets(), any::<bool>(), 0_u64..3_000), 1..40),
@@ -203,7 +206,7 @@ fn refusals_name_their_reason() {
         Header { src: own.clone(), src_incarnation: 0, dst: own, message: Message::Ping(1) };
     let packet = Packet { header, members: Vec::new() };
     assert_eq!(machine.handle_packet(Instant::ZERO, &packet.encode()), Err(MemberError::Namesake));
-    // A count of records that the bytes can't hold reserves nothing.
+    // A record count that cannot fit in the input must not cause an allocation.
     let mut bytes = packet.encode();
     bytes.truncate(bytes.len() - 2);
     bytes.extend_from_slice(&[0xff, 0xff]);

@@ -1,4 +1,4 @@
-//! What must happen in a mesh, one sentence a test.
+//! Membership scenarios in a simulated mesh: joins, failures, restarts, partitions and leaves.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn five_peers_join_by_one_seed_within_two_seconds() {
         let peer = mesh.start(&format!("web-{i}"), 1_000 + i, 100);
         mesh.seed(peer, 1_000);
     }
-    let took = mesh.run_until(secs(2), Mesh::agreed).expect("joined");
+    let took = mesh.run_until(secs(2), Mesh::agreed).expect("peers should join");
     println!("5 peers agreed after {took:?}");
     mesh.run(secs(60));
     for peer in 0..5 {
@@ -42,7 +42,7 @@ fn a_mesh_forms_when_the_seed_starts_last() {
     }
     mesh.run(secs(120));
     mesh.start("web-0", 1_000, 100);
-    mesh.run_until(secs(20), Mesh::agreed).expect("seeds are asked for ever");
+    mesh.run_until(secs(20), Mesh::agreed).expect("seeds should be retried indefinitely");
 }
 
 #[test]
@@ -52,11 +52,12 @@ fn a_crash_is_seen_by_all_in_under_five_seconds() {
         let mut mesh = Mesh::joined(5, seed);
         mesh.run(Duration::from_millis(137 * seed));
         mesh.peers[2].life = Life::Dead;
-        slowest = slowest.max(mesh.run_until(secs(10), Mesh::agreed).expect("detected"));
+        slowest =
+            slowest.max(mesh.run_until(secs(10), Mesh::agreed).expect("crash should be detected"));
         for peer in [0, 1, 3, 4] {
             let downs = mesh.peers[peer].events.iter();
             let downs = downs.filter(|(_, event)| matches!(event, MemberEvent::Down(_)));
-            assert_eq!(downs.count(), 1, "one death, reported once");
+            assert_eq!(downs.count(), 1, "crash must be reported exactly once");
         }
     }
     println!("slowest of 60 detections: {slowest:?}");
@@ -71,7 +72,7 @@ fn a_quick_restart_is_a_rename_and_leaves_no_stale_member() {
     let restarted = mesh.now;
     let again = mesh.start("web-2", 2_002, 101);
     mesh.seed(again, 1_000);
-    mesh.run_until(secs(3), Mesh::agreed).expect("back under a new address");
+    mesh.run_until(secs(3), Mesh::agreed).expect("peer should rejoin at its new address");
     mesh.run(secs(30));
     mesh.assert_agreed();
     for peer in [0, 1, 3, 4] {
@@ -89,7 +90,7 @@ fn a_restart_after_the_death_was_noticed_is_renamed_and_up() {
     mesh.run(secs(10));
     let restarted = mesh.now;
     let again = mesh.start("web-2", 1_002, 101);
-    mesh.run_until(secs(20), Mesh::agreed).expect("asked as one of the dead, without a seed");
+    mesh.run_until(secs(20), Mesh::agreed).expect("down member should be retried without a seed");
     for peer in [0, 1, 3, 4] {
         let events = mesh.events_since(peer, restarted);
         let [MemberEvent::Renamed { .. }, MemberEvent::Up(up)] = events[..] else {
@@ -103,14 +104,15 @@ fn a_restart_after_the_death_was_noticed_is_renamed_and_up() {
 fn who_alone_survives_a_restart_of_all_others_is_met_again_within_four_seconds() {
     for seed in 0..20 {
         let mut mesh = Mesh::joined(4, 400 + seed);
-        // No seed of anybody's, and soon in doubt of itself, for all that it asks are gone.
+        // Peer 3 is not a seed and has none. All its probes fail, so its local health soon
+        // degrades.
         mesh.with(3, |machine, now| machine.set_seeds(now, Vec::new()));
         let mut others = vec![0, 1, 2];
         for boot in [101, 102, 103] {
             others.iter().for_each(|&peer| mesh.peers[peer].life = Life::Dead);
             others = (0..3).map(|i| mesh.start(&format!("web-{i}"), 1_000 + i, boot)).collect();
             others[1..].iter().for_each(|&peer| mesh.seed(peer, 1_000));
-            mesh.run_until(secs(4), Mesh::agreed).expect("met again");
+            mesh.run_until(secs(4), Mesh::agreed).expect("survivor should reconnect");
         }
     }
 }
@@ -122,7 +124,7 @@ fn a_stopped_process_that_continues_comes_back_with_a_higher_bump() {
     mesh.run(secs(20));
     let resumed = mesh.now;
     mesh.resume(1);
-    let took = mesh.run_until(secs(10), Mesh::agreed).expect("back");
+    let took = mesh.run_until(secs(10), Mesh::agreed).expect("peer should rejoin");
     println!("back {took:?} after it continued");
     mesh.run(secs(60));
     mesh.assert_agreed();
@@ -152,7 +154,7 @@ fn a_split_of_a_minute_heals_without_seeds() {
         for peer in &mut mesh.peers {
             peer.group = 0;
         }
-        let took = mesh.run_until(secs(45), Mesh::agreed).expect("healed");
+        let took = mesh.run_until(secs(45), Mesh::agreed).expect("partition should heal");
         println!("healed after {took:?}");
         mesh.run(secs(60));
         mesh.assert_agreed();
@@ -164,14 +166,14 @@ fn a_split_into_single_peers_heals_without_seeds() {
     let mut mesh = Mesh::joined(5, 7);
     for peer in 0..5 {
         mesh.with(peer, |machine, now| machine.set_seeds(now, Vec::new()));
-        mesh.peers[peer].group = u32::try_from(peer).expect("small");
+        mesh.peers[peer].group = u32::try_from(peer).expect("peer index fits in u32");
     }
     mesh.run(secs(600));
     assert!(mesh.peers.iter().all(|peer| peer.machine.live_len() == 0));
     for peer in &mut mesh.peers {
         peer.group = 0;
     }
-    let took = mesh.run_until(secs(60), Mesh::agreed).expect("healed");
+    let took = mesh.run_until(secs(60), Mesh::agreed).expect("partition should heal");
     println!("healed after {took:?}");
 }
 
@@ -197,7 +199,8 @@ fn a_crash_among_fifty_is_seen_by_all_in_under_five_seconds() {
         let mut mesh = Mesh::joined(50, seed);
         mesh.run(Duration::from_millis(137 * seed));
         mesh.peers[2].life = Life::Dead;
-        slowest = slowest.max(mesh.run_until(secs(10), Mesh::agreed).expect("detected"));
+        slowest =
+            slowest.max(mesh.run_until(secs(10), Mesh::agreed).expect("crash should be detected"));
     }
     println!("slowest of 12 detections: {slowest:?}");
     assert!(slowest < secs(5), "{slowest:?}");
@@ -216,8 +219,8 @@ fn who_was_cut_off_for_a_second_is_hardly_ever_thrown_out() {
         mesh.run(secs(10));
         thrown_out += usize::from((0..6).any(|peer| !mesh.events_since(peer, start).is_empty()));
     }
-    // Of two hundred. Where suspects are told only once, while nothing reaches them, 175.
-    assert!(thrown_out <= 4, "{thrown_out} were");
+    // Out of 200 runs. If suspects are notified only once, while they are unreachable, 175 evict.
+    assert!(thrown_out <= 4, "{thrown_out} evictions");
 }
 
 #[test]
@@ -230,7 +233,7 @@ fn who_came_back_after_a_verdict_is_suspected_afresh() {
             mesh.run(cut);
             mesh.peers[0].group = 0;
             if cut > secs(2) {
-                mesh.run_until(secs(10), Mesh::agreed).expect("it comes back");
+                mesh.run_until(secs(10), Mesh::agreed).expect("peer should rejoin");
                 mesh.run(Duration::from_millis(37 * seed));
             }
         }
@@ -238,8 +241,8 @@ fn who_came_back_after_a_verdict_is_suspected_afresh() {
         mesh.run(secs(10));
         thrown_out += usize::from((0..6).any(|peer| !mesh.events_since(peer, start).is_empty()));
     }
-    // Of a hundred. Where old suspicions stand in for new ones, 21.
-    assert!(thrown_out <= 2, "{thrown_out} were");
+    // Out of 100 runs. If old suspicions are reused for the rejoined member, 21 evict.
+    assert!(thrown_out <= 2, "{thrown_out} evictions");
 }
 
 #[test]
@@ -254,9 +257,9 @@ fn a_peer_with_a_bad_link_of_its_own_throws_out_few_of_the_others() {
         let by = |judge| mesh.events_since(judge, start).into_iter().filter(on_others).count();
         verdicts += (0..6).map(by).sum::<usize>();
     }
-    println!("{verdicts} false verdicts in 20 minutes");
-    // Without local health and confirmations there are 264.
-    assert!(verdicts < 80, "{verdicts} false verdicts in 20 minutes");
+    println!("{verdicts} false failures in 20 minutes");
+    // Without local health and confirmations, there are 264.
+    assert!(verdicts < 80, "{verdicts} false failures in 20 minutes");
 }
 
 #[test]
@@ -281,8 +284,8 @@ fn two_live_processes_with_one_name_both_report_and_keep_running() {
     let before: u64 = mesh.peers.iter().map(|peer| peer.sent_packets).sum();
     mesh.run(secs(60));
     let packets = mesh.peers.iter().map(|peer| peer.sent_packets).sum::<u64>() - before;
-    assert!(packets / 60 / 5 < 20, "no storm: {packets} packets in a minute");
-    // The newer one has the name everywhere else; the mesh is calm.
+    assert!(packets / 60 / 5 < 20, "packet storm: {packets} packets in a minute");
+    // The other peers associate the name with the newer process, and declare no member down.
     for peer in 0..3 {
         let machine = &mesh.peers[peer].machine;
         assert_eq!(
@@ -292,9 +295,9 @@ fn two_live_processes_with_one_name_both_report_and_keep_running() {
         let downs = mesh.events_since(peer, start);
         assert!(!downs.iter().any(|event| matches!(event, MemberEvent::Down(_))), "{downs:?}");
     }
-    // When the older one goes away, nothing is left of it.
+    // Once the older process stops, no trace of it remains.
     mesh.peers[3].life = Life::Dead;
-    mesh.run_until(secs(45), Mesh::agreed).expect("the newer one stays");
+    mesh.run_until(secs(45), Mesh::agreed).expect("newer process should remain a member");
 }
 
 #[test]
@@ -311,14 +314,14 @@ fn a_boot_below_the_remembered_one_is_reported_and_cured() {
         let reported = |mesh: &Mesh| {
             mesh.events_since(again, start).contains(&&MemberEvent::BootBehind { seen: Boot(100) })
         };
-        mesh.run_until(secs(20), reported).expect("told");
+        mesh.run_until(secs(20), reported).expect("higher generation should be reported");
         let events = mesh.events_since(again, start);
         assert!(
             !events.iter().any(|e| matches!(e, MemberEvent::NameConflict { .. })),
             "{events:?}"
         );
         mesh.with(again, |machine, now| machine.set_boot(now, Boot(101)));
-        mesh.run_until(secs(10), Mesh::agreed).expect("accepted");
+        mesh.run_until(secs(10), Mesh::agreed).expect("new generation should be accepted");
         assert_eq!(mesh.peers[again].machine.identity().boot, Boot(101));
     }
 }
@@ -332,18 +335,25 @@ fn a_leaver_is_seen_to_leave_by_all_within_two_seconds() {
         mesh.with(1, |machine, now| machine.leave(now));
         mesh.run(Duration::from_millis(500));
         mesh.peers[1].life = Life::Dead;
-        assert_eq!(mesh.peers[1].machine.poll_timeout(), None, "it fell silent");
+        assert_eq!(
+            mesh.peers[1].machine.poll_timeout(),
+            None,
+            "no timers may remain after leaving"
+        );
         let took = mesh.run_until(secs(2), Mesh::agreed);
-        println!("{n} peers: leaver gone after {took:?} more");
-        took.expect("left");
+        println!("{n} peers: leave converged after another {took:?}");
+        took.expect("leave should reach all peers");
         mesh.run(secs(30));
         for peer in (0..n).filter(|peer| *peer != 1) {
             let events = mesh.events_since(peer, start);
             let [MemberEvent::Left(left)] = events[..] else { panic!("{events:?}") };
             assert_eq!(left.name.as_str(), "web-1");
             let machine = &mesh.peers[peer].machine;
-            let state =
-                machine.members().find(|(identity, _)| *identity == left).expect("on record").1;
+            let state = machine
+                .members()
+                .find(|(identity, _)| *identity == left)
+                .expect("member should still be listed")
+                .1;
             assert_eq!(state, MemberState::Left);
             assert!(!machine.alive(left.peer()));
         }
@@ -358,7 +368,7 @@ fn a_leaver_can_come_back_in_a_new_life() {
     mesh.peers[1].life = Life::Dead;
     let again = mesh.start("web-1", 1_001, 101);
     mesh.seed(again, 1_000);
-    mesh.run_until(secs(3), Mesh::agreed).expect("back");
+    mesh.run_until(secs(3), Mesh::agreed).expect("peer should rejoin");
 }
 
 #[test]
@@ -369,7 +379,8 @@ fn multicast_finds_everybody_without_seeds() {
             let peer = mesh.start(&format!("web-{i}"), 1_000 + i, 100);
             mesh.with(peer, |machine, now| machine.set_multicast(now, true));
         }
-        let took = mesh.run_until(secs(10), Mesh::agreed).expect("found");
+        let took =
+            mesh.run_until(secs(10), Mesh::agreed).expect("peers should discover each other");
         println!("{n} peers found each other after {took:?}");
         mesh.run(secs(30));
         mesh.assert_agreed();
@@ -385,7 +396,7 @@ fn learning_members_elsewhere_joins_them() {
     let peer = mesh.start("web-9", 1_009, 100);
     let known: Vec<_> = (0..3).map(|i| mesh.peers[i].machine.identity().clone()).collect();
     mesh.with(peer, |machine, now| machine.learn(now, known));
-    mesh.run_until(secs(5), Mesh::agreed).expect("joined by probing");
+    mesh.run_until(secs(5), Mesh::agreed).expect("peer should join by probing");
 }
 
 #[test]
@@ -397,7 +408,7 @@ fn the_long_gone_are_forgotten_but_still_asked() {
     mesh.run(mesh.config.remove_down_after + secs(60));
     assert_eq!(mesh.peers[0].machine.members().count(), 2);
     mesh.start("web-2", 1_002, 101);
-    mesh.run_until(secs(45), Mesh::agreed).expect("asked for ever");
+    mesh.run_until(secs(45), Mesh::agreed).expect("down member should be retried indefinitely");
 }
 
 #[test]
@@ -435,7 +446,8 @@ fn churn_ends_in_agreement() {
         let mut mesh = Mesh::joined(8, 100 + seed);
         mesh.loss_permille = 30;
         for round in 0..40_u64 {
-            let peer = usize::try_from((seed * 7 + round * 3) % 8).expect("small");
+            let peer =
+                usize::try_from((seed * 7 + round * 3) % 8).expect("peer index fits in usize");
             match (round + seed) % 4 {
                 0 if mesh.peers[peer].life == Life::Running => {
                     mesh.peers[peer].life = Life::Stopped;
@@ -469,12 +481,12 @@ fn churn_ends_in_agreement() {
 fn two_that_take_each_other_for_down_do_not_say_so_without_end() {
     let mut mesh = Mesh::joined(2, 23);
     for round in 0..2 {
-        // The second time comes too soon after the first: both wait before they come back.
+        // The second round follows the first so closely that both peers back off before rejoining.
         let ids = [0, 1].map(|peer| mesh.peers[peer].machine.id.clone());
         for peer in 0..2 {
             let other = foca::Member::down(ids[1 - peer].clone());
             mesh.with(peer, |machine, now| {
-                // With this codec, applying cannot fail.
+                // Cannot fail with this codec.
                 let _ = machine.foca.apply_many([other].into_iter(), false, &mut machine.outbox);
                 machine.settle(now);
             });
@@ -486,15 +498,16 @@ fn two_that_take_each_other_for_down_do_not_say_so_without_end() {
             message: foca::Message::TurnUndead,
         };
         let bytes = crate::member::codec::Packet { header, members: Vec::new() }.encode();
-        mesh.with(0, |machine, now| machine.handle_packet(now, &bytes)).expect("taken");
+        mesh.with(0, |machine, now| machine.handle_packet(now, &bytes))
+            .expect("packet is accepted");
         if round == 0 {
             mesh.run(secs(5));
-            assert!(mesh.agreed(), "both are back at once");
+            assert!(mesh.agreed(), "both peers must rejoin immediately");
         }
     }
     let before = mesh.peers[0].sent_packets;
     mesh.run(Duration::from_millis(500));
     let sent = mesh.peers[0].sent_packets - before;
     assert!(sent < 10, "{sent} packets in half a second");
-    mesh.run_until(secs(60), Mesh::agreed).expect("both come back");
+    mesh.run_until(secs(60), Mesh::agreed).expect("both peers should rejoin");
 }

@@ -12,7 +12,7 @@ use crate::wire::note::{Note, Notes};
 use crate::wire::record::RecordKind;
 use crate::wire::seal::BodyBuffer;
 
-/// What [`Body`] promises its readers; `None` when any of it does not hold (W-11).
+/// Validates the columns against W-11, which [`Body`] relies on. Returns `None` if a check fails.
 pub(super) fn check(columns: &ArchivedColumns, count: u32) -> Option<()> {
     let names = columns.namespaces.as_slice();
     let mut names_seen = 0;
@@ -53,7 +53,7 @@ pub(super) fn check(columns: &ArchivedColumns, count: u32) -> Option<()> {
 #[derive(Clone, Debug)]
 pub struct Body {
     pub(super) archive: Arc<BodyBuffer>,
-    /// Bytes of the archive; in memory, notes may follow.
+    /// Length of the archive, in bytes. Notes may follow it in the same buffer.
     pub(super) len: usize,
     pub(super) notes: Notes,
 }
@@ -90,11 +90,11 @@ impl Body {
 
     /// Calls `visit` with each run, in order.
     pub fn for_each_run<'a>(&'a self, mut visit: impl FnMut(Run<'a>)) {
-        let columns = self.columns().expect("invariant: a body was checked when it was opened");
+        let columns = self.columns().expect("invariant: the body was validated");
         let names = |index: usize| {
             let name = columns.namespaces.as_slice().split(|&b| b == b' ').nth(index);
-            let name = name.expect("invariant: indices were checked");
-            std::str::from_utf8(name).expect("invariant: names were checked as ASCII")
+            let name = name.expect("invariant: namespace indices were validated");
+            std::str::from_utf8(name).expect("invariant: namespace names were validated as ASCII")
         };
         let (mut hashed, mut named) = (0, 0);
         let mut texts = TextCursor { columns, at: 0, text: 0, last: Vec::new() };

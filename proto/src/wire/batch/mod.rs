@@ -35,7 +35,7 @@ struct RunHead {
     count: u32,
     namespace: u16,
     kind: u8,
-    /// Whether its records have a text and no hash.
+    /// Nonzero if the run's records have texts rather than hashes.
     named: u8,
 }
 
@@ -43,21 +43,21 @@ struct RunHead {
 #[derive(Archive, Serialize, Debug, Default)]
 struct Columns {
     runs: Vec<RunHead>,
-    /// Names joined by spaces, which names can't contain.
+    /// Namespace names separated by spaces, which names cannot contain.
     namespaces: Vec<u8>,
-    /// One per record of the runs without texts.
+    /// One hash for each record of the runs without texts.
     hashes: Vec<u64>,
-    /// Per record with a text: how many bytes it shares with the text before it.
+    /// For each record with a text, the length of the prefix that it shares with the previous text.
     prefixes: Vec<u8>,
-    /// Per record with a text: how many bytes follow the shared ones.
+    /// For each record with a text, the number of bytes after the shared prefix.
     suffixes: Vec<u32>,
-    /// Those bytes, end to end.
+    /// The suffix bytes, concatenated.
     text: Vec<u8>,
 }
 
-/// A batch below this size is not worth an attempt at compression.
+/// Minimum archive size for which compression is attempted, in bytes.
 const COMPRESS_BYTES_MIN: usize = 128;
-/// What the archive costs beyond its columns: the root, and padding between columns.
+/// Size of an archive beyond its columns, in bytes: the root, and padding between columns.
 const ARCHIVE_OVERHEAD: usize = 72;
 const RUN_BYTES: usize = 8;
 
@@ -67,9 +67,9 @@ pub struct BatchBuilder {
     columns: Columns,
     names: Vec<Namespace>,
     last_text: Vec<u8>,
-    /// What notes say of the runs, as it travels.
+    /// The encoded notes of all runs so far.
     notes: Vec<u8>,
-    /// The last run's.
+    /// The note of the last run.
     note: Option<Note>,
     records: u32,
     bytes: usize,
@@ -131,7 +131,7 @@ impl BatchBuilder {
         if !same_run {
             self.start_run(&first);
         }
-        let count = u32::try_from(records.len()).expect("invariant: a group fits a batch");
+        let count = u32::try_from(records.len()).expect("invariant: a group fits in a batch");
         if let Some(run) = self.columns.runs.last_mut() {
             run.count += count;
         }
@@ -170,7 +170,7 @@ impl BatchBuilder {
     }
 
     fn push_text(&mut self, text: &[u8]) {
-        debug_assert!(text.len() <= KEY_BYTES_MAX, "the caller refuses longer ones");
+        debug_assert!(text.len() <= KEY_BYTES_MAX, "the caller must reject oversized texts");
         let shared = self.last_text.iter().zip(text).take(255).take_while(|(a, b)| a == b).count();
         let prefix = u8::try_from(shared).expect("invariant: at most 255 bytes are compared");
         let suffix =
@@ -187,7 +187,7 @@ impl BatchBuilder {
     pub fn finish(&mut self, first: Seq, base: Hlc) -> Batch {
         let capacity = self.bytes();
         let archive = to_bytes_in::<_, Failure>(&self.columns, BodyBuffer::with_capacity(capacity))
-            .expect("invariant: an archive of plain columns in memory can't fail");
+            .expect("invariant: serializing plain columns to memory cannot fail");
         let named = !self.columns.text.is_empty();
         let raw_len = u32::try_from(archive.len()).expect("invariant: a batch is far below 4 GiB");
         let (mut wire, lz4) = match named.then(|| compress(&archive)).flatten() {
@@ -196,7 +196,8 @@ impl BatchBuilder {
         };
         let noted = !self.notes.is_empty();
         if noted {
-            let at = u32::try_from(wire.len()).expect("invariant: no longer than the archive");
+            let at = u32::try_from(wire.len())
+                .expect("invariant: the encoded batch is no larger than the archive");
             wire.extend_from_slice(&self.notes);
             wire.extend_from_slice(&at.to_le_bytes());
         }
@@ -219,7 +220,7 @@ impl BatchBuilder {
     }
 }
 
-/// The compressed bytes, if they are at least a tenth fewer (W-13).
+/// Compresses an archive. Returns `None` unless that saves at least 10% (W-13).
 fn compress(archive: &BodyBuffer) -> Option<BodyBuffer> {
     if archive.len() < COMPRESS_BYTES_MIN {
         return None;
@@ -282,9 +283,12 @@ impl Batch {
         Some(body)
     }
 
-    /// The same records with keys by their hashes, where they travelled in full, and without the values that they
-    /// set: caches drop the same for them, and holders learn that something is missing. `None` if that saves less than
-    /// half, or if this version does not know all of the kinds.
+    /// Returns a compacted copy of the batch, with full keys replaced by their hashes and values
+    /// removed. Caches invalidate the same entries for it, and replicas detect that a value is
+    /// missing.
+    ///
+    /// Returns `None` if that saves less than half, or if the batch has a record kind that this
+    /// version does not know.
     pub(crate) fn with_keys_hashed(&self, hasher: &KeyHasher) -> Option<Self> {
         let body = self.reopen()?;
         let is_known =
@@ -320,8 +324,8 @@ impl Batch {
         (short.count == self.count && short.wire.len() * 2 <= self.wire.len()).then_some(short)
     }
 
-    /// What [`open`](Self::open) gave before. Only decompresses: whoever walks a body that was never
-    /// checked may panic.
+    /// Decompresses a batch that [`open`](Self::open) has already validated, skipping validation.
+    /// Iterating over a body that was never validated may panic.
     pub(crate) fn reopen(&self) -> Option<Body> {
         let raw_len = usize::try_from(self.raw_len).ok().filter(|&len| len <= BATCH_BYTES_MAX)?;
         let (packed, notes) = if self.form.noted {
@@ -441,7 +445,8 @@ mod tests {
             }
             builder.finish(Seq(3), Hlc(4))
         };
-        let short = batch(false).with_keys_hashed(&hasher).expect("it takes a fifth");
+        let short =
+            batch(false).with_keys_hashed(&hasher).expect("hashing the keys saves more than half");
         assert_eq!((short.first, short.count, short.base), (Seq(3), 6, Hlc(4)));
         let hash = hasher.hash(&long).0;
         let want = |record: &Record<'_>| {
@@ -453,8 +458,14 @@ mod tests {
             }
         };
         assert_eq!(flatten(&short.open().unwrap()), records.each_ref().map(want));
-        assert!(short.with_keys_hashed(&hasher).is_none(), "nothing is left to save");
-        assert!(batch(true).with_keys_hashed(&hasher).is_none(), "it might be lost");
+        assert!(
+            short.with_keys_hashed(&hasher).is_none(),
+            "a compacted batch cannot shrink further"
+        );
+        assert!(
+            batch(true).with_keys_hashed(&hasher).is_none(),
+            "unknown record kinds must not be re-encoded"
+        );
     }
 
     #[test]
@@ -465,7 +476,7 @@ mod tests {
         assert!(builder.push(&key(&users, 1), 4_000));
         let room_for_three = builder.bytes() + RUN_BYTES + Note::default().wire_bytes_max() + 24;
         assert!(!builder.push_group(&group, room_for_three));
-        assert_eq!(builder.len(), 1, "none of them");
+        assert_eq!(builder.len(), 1, "a rejected group must add no records");
         assert!(builder.push_group(&group, 4_000) && builder.push_group(&group, 4_000));
         assert!(builder.push(&key(&users, 2), 4_000));
         let mut runs = Vec::new();

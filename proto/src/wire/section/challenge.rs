@@ -10,7 +10,8 @@ use crate::wire::packet::SenderId;
 /// A token that, when echoed, proves that the sender can receive packets at its address.
 pub type Cookie = [u8; 16];
 
-/// Content of a challenge that stands alone: as large as the packet that answers it.
+/// Padded content size of a challenge that is sent alone, which makes its packet as large as the
+/// response.
 const CHALLENGE_PADDED_BYTES: usize = 56;
 
 /// Asks an unverified sender to echo a cookie (W-43).

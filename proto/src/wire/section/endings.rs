@@ -6,7 +6,7 @@ use crate::id::{Origin, Seq};
 use crate::limits::ENDINGS_MAX;
 use crate::wire::bytes::{Reader, Write};
 
-/// The sender has forgotten these streams; without it, it reports their endings.
+/// Set if the sender has forgotten these streams. Otherwise the section reports their endings.
 const FLAG_FORGOTTEN: u8 = 1;
 
 /// A report of ended streams.
@@ -21,7 +21,10 @@ pub struct Endings {
 impl Endings {
     /// Appends the section.
     pub fn put(&self, out: &mut Vec<u8>) {
-        debug_assert!(self.endings.len() <= ENDINGS_MAX, "the caller cuts longer lists");
+        debug_assert!(
+            self.endings.len() <= ENDINGS_MAX,
+            "the caller must limit the number of endings"
+        );
         put(out, Kind::Endings, if self.forgotten { FLAG_FORGOTTEN } else { 0 }, 0, |out| {
             for &(origin, number) in &self.endings {
                 put_origin(out, origin);

@@ -15,7 +15,7 @@ fn take_parts(section: &Section<'_>) -> Result<usize, DropReason> {
 }
 
 fn flags_of(parts: usize) -> u8 {
-    u8::try_from(parts).expect("invariant: PROOF_PARTS_MAX fits a byte")
+    u8::try_from(parts).expect("invariant: PROOF_PARTS_MAX fits in a byte")
 }
 
 /// A request for a peer's head and for the age of its proofs in some parts of the streams (W-60).
@@ -178,7 +178,10 @@ pub struct Listing {
 impl Listing {
     /// Appends the listing.
     pub fn put(&self, out: &mut Vec<u8>) {
-        debug_assert!(self.entries.len() <= LISTING_ENTRIES_MAX, "the caller cuts longer lists");
+        debug_assert!(
+            self.entries.len() <= LISTING_ENTRIES_MAX,
+            "the caller must limit the number of entries"
+        );
         put(out, Kind::Listing, self.class as u8, self.part, |out| {
             out.put_u64(self.nonce);
             for &(origin, head) in &self.entries {

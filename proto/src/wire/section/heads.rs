@@ -17,7 +17,7 @@ pub struct Head {
     pub floor: Seq,
 }
 
-/// Bytes of a [`Head`].
+/// Encoded size of a [`Head`], in bytes.
 const HEAD_BYTES: usize = 32;
 
 /// A list of stream heads, with request flags (W-15).
@@ -28,7 +28,8 @@ pub struct Heads<'a> {
     list: List<'a>,
 }
 
-/// Where they are: most packets have some, so none are copied out of them.
+/// The storage of the heads. Most packets contain some, so received heads are decoded in place
+/// rather than copied.
 #[derive(Clone, Copy, Debug)]
 enum List<'a> {
     Given(&'a [Head]),
@@ -63,7 +64,10 @@ impl<'a> Heads<'a> {
 
     /// Appends the section.
     pub fn put(&self, out: &mut Vec<u8>) {
-        debug_assert!(self.iter().count() <= HEADS_MAX, "the caller cuts longer lists");
+        debug_assert!(
+            self.iter().count() <= HEADS_MAX,
+            "the caller must limit the number of heads"
+        );
         put(out, Kind::Heads, self.flags, 0, |out| {
             for head in self.iter() {
                 put_origin(out, head.origin);

@@ -156,7 +156,7 @@ pub fn next<'a>(reader: &mut Reader<'a>) -> Result<Option<Section<'a>>, DropReas
 
 /// Appends a section whose content `fill` writes. The length of `out` must be a multiple of eight.
 pub fn put(out: &mut Vec<u8>, kind: Kind, flags: u8, word: u32, fill: impl FnOnce(&mut Vec<u8>)) {
-    debug_assert!(out.len().is_multiple_of(8), "sections begin at multiples of eight");
+    debug_assert!(out.len().is_multiple_of(8), "sections must be 8-byte aligned");
     let start = out.len();
     out.put_u8(kind as u8);
     out.put_u8(flags);

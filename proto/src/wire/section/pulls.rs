@@ -97,7 +97,7 @@ pub struct Pulled {
 impl Pulled {
     /// Appends the section.
     pub fn put(&self, out: &mut Vec<u8>) {
-        debug_assert!(self.gone.len() + self.absent.len() <= PULL_RANGES_MAX, "the caller cuts");
+        debug_assert!(self.gone.len() + self.absent.len() <= PULL_RANGES_MAX, "too many ranges");
         let gone = u32::try_from(self.gone.len()).unwrap_or(u32::MAX);
         put(out, Kind::Pulled, 0, gone, |out| {
             out.put_u64(self.nonce);

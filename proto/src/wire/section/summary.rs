@@ -9,7 +9,7 @@ use crate::id::{Namespace, Seq};
 use crate::shards::{ShardSet, TOUCHED_NAMESPACES_MAX, Touched};
 use crate::wire::bytes::{Reader, Write};
 
-/// The shards follow the name; without it, all of them are meant.
+/// Set if a shard bitmap follows the name. Otherwise the whole namespace is affected.
 const FLAG_SHARDS: u8 = 1;
 const SHARDS_BYTES: usize = 32;
 
@@ -57,7 +57,9 @@ impl Summary {
             for (name, shards) in self.touched.within() {
                 let name = name.as_str().as_bytes();
                 out.put_u8(if shards.is_all() { 0 } else { FLAG_SHARDS });
-                out.put_u8(u8::try_from(name.len()).expect("invariant: names have 64 bytes"));
+                out.put_u8(
+                    u8::try_from(name.len()).expect("invariant: names are at most 64 bytes"),
+                );
                 out.extend_from_slice(name);
                 if !shards.is_all() {
                     shards.words().iter().for_each(|&word| out.put_u64(word));

@@ -1,4 +1,4 @@
-//! Sections there and back, and any bytes.
+//! Tests of section encoding: round trips, golden bytes and arbitrary input.
 
 use proptest::prelude::*;
 
@@ -110,7 +110,7 @@ fn w15_heads_and_w19_digests_round_trip() {
     assert_eq!(Digest::take(&only(&out)).unwrap(), digest);
 }
 
-/// One section after the other, in hex: eight bytes of head, then content and padding.
+/// Compares each kind of section with its hex encoding: an 8-byte header, content and padding.
 #[test]
 fn w8_sections_are_golden() {
     let own = Origin { peer: PeerId(1), boot: Boot(2) };
