@@ -12,7 +12,7 @@ use std::os::unix::net::{self, UnixListener};
 const PORTS: Range<u16> = 24_000..32_000;
 
 /// Returns an address that is free for TCP and UDP, and reserved until this process exits.
-pub(crate) fn reserve() -> SocketAddr {
+pub fn reserve() -> SocketAddr {
     let claim = |port| {
         let name = net::SocketAddr::from_abstract_name(format!("weft-test-port/{port}")).ok()?;
         let lock = UnixListener::bind_addr(&name).ok()?;

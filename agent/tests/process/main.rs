@@ -7,6 +7,4 @@ mod agents;
 mod in_netns;
 mod loopback;
 mod netns;
-#[path = "../../../tests/support/ports.rs"]
-mod ports;
 mod support;

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use weft_test_support::wait_until;
 
-use crate::agents::{Agent, AgentSpec, POLL, wait_until};
+use crate::agents::{Agent, AgentSpec, POLL};
 
 /// The binary under test.
 pub(crate) const WEFT: &str = env!("CARGO_BIN_EXE_weft");

@@ -6,8 +6,8 @@ use sqlx::pool::PoolOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode};
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool, raw_sql};
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
 use weft_store::{Change, SqlStore, Store, StoreError, Stored, TableError};
+use weft_test_support::{ports, wait_until_async};
 
 /// How long a test waits for something that must happen.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -27,13 +27,8 @@ pub(crate) async fn get(store: &impl Store, key: &str) -> Option<String> {
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !condition().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(timeout(DEADLINE, waiting).await.is_ok(), "timed out waiting until {what}");
+pub(crate) async fn eventually(what: &str, condition: impl AsyncFnMut() -> bool) {
+    wait_until_async(what, DEADLINE, condition).await;
 }
 
 /// Asserts that `result` is a permanent error whose message contains `text`.
@@ -131,5 +126,5 @@ pub(crate) async fn redis_command<T: redis::FromRedisValue>(url: &str, line: &st
 
 /// Returns a mesh name that no other test run on this host uses.
 pub(crate) fn unique_cluster() -> String {
-    format!("adapters_{}", crate::ports::reserve().port())
+    format!("adapters_{}", ports::reserve().port())
 }

@@ -8,6 +8,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Client, FromRedisValue, cmd};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
+use weft_test_support::ports;
 
 /// The first and last hash slot of each primary.
 const SLOTS: [(u16, u16); 3] = [(0, 5_460), (5_461, 10_922), (10_923, 16_383)];
@@ -88,7 +89,7 @@ struct Node {
 impl Node {
     fn start() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let [port, bus_port] = [(); 2].map(|()| crate::ports::reserve().port());
+        let [port, bus_port] = [(); 2].map(|()| ports::reserve().port());
         let log = File::create(directory.path().join("log")).expect("a log file");
         let mut command = Command::new("redis-server");
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);

@@ -7,9 +7,8 @@ use sqlx::PgPool;
 use sqlx::postgres::{PgListener, PgPoolOptions};
 use tokio::time::sleep;
 
-use crate::followers::{
-    Follower, fill, is_cached, issued, peers, peers_with, settle, until, until_gone,
-};
+use crate::adapters::eventually;
+use crate::followers::{Follower, fill, is_cached, issued, peers, peers_with, settle, until_gone};
 use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
@@ -40,7 +39,7 @@ async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
         let notify = sqlx::query(notify).bind(first).bind(last);
         notify.execute(&pool).await.expect("it runs");
     };
-    until("all three listen", async || {
+    eventually("all three listen", async || {
         let listen = "SELECT count(*) FROM pg_stat_activity WHERE query ILIKE 'listen%'";
         sqlx::query_scalar::<_, i64>(listen).fetch_one(&pool).await.expect("it runs") == 3
     })

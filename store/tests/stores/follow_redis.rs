@@ -7,9 +7,11 @@ use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, cmd};
 use tokio::time::timeout;
+use weft_test_support::ports;
 
+use crate::adapters::eventually;
 use crate::cluster::Cluster;
-use crate::followers::{Follower, Peer, fill, is_cached, peers, settle, until, until_gone};
+use crate::followers::{Follower, Peer, fill, is_cached, peers, settle, until_gone};
 use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
@@ -214,7 +216,7 @@ async fn follow_redis_leaves_a_demoted_primary() {
     proxy.redirect(new.port());
     fill(&peers, 1..=1);
     run(&new.url(), "SET users:1 new").await;
-    run(&old.url(), &format!("REPLICAOF 127.0.0.1 {}", crate::ports::reserve().port())).await;
+    run(&old.url(), &format!("REPLICAOF 127.0.0.1 {}", ports::reserve().port())).await;
     until_gone(&peers, 1..=1).await;
     settle_at(&peers, &new.url()).await;
 }
@@ -224,7 +226,7 @@ async fn follow_redis_on_a_replica_needs_the_replication_link() {
     let (primary, replica, peers) = (start().await, start().await, peers(1).await);
     let link = Proxy::start(primary.port()).await;
     run(&replica.url(), &format!("REPLICAOF 127.0.0.1 {}", link.port())).await;
-    until("the replica is synchronised", async || {
+    eventually("the replica is synchronised", async || {
         let info: String = query(connect(&replica.url()).await, "INFO replication").await;
         info.contains("master_link_status:up")
     })
@@ -257,7 +259,7 @@ async fn follow_redis_covers_every_primary_of_a_cluster() {
             query::<()>(cluster.primary_of(&key).await, &format!("SET {key} new")).await;
         };
         // Each primary has its own election, which begins with an invalidation of all keys.
-        until("changes on all primaries invalidate only their keys", async || {
+        eventually("changes on all primaries invalidate only their keys", async || {
             fill(&peers, 0..=90);
             for key in 1..=90 {
                 change(key).await;

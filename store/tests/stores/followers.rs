@@ -3,15 +3,15 @@
 use std::fmt::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use sqlx::PgPool;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
 use tracing::field::Field;
 use tracing::instrument::WithSubscriber as _;
 use tracing::{Event, Metadata, Subscriber, span};
 use weft::{Cache, Mesh, MeshBuilder};
+
+use crate::adapters::eventually;
 
 /// Keys that [`settle`] uses. Tests use lower ones.
 const CHANGED: usize = 1_000_000;
@@ -61,7 +61,7 @@ impl Follower {
     }
 
     pub(crate) async fn until_logged(&self, text: &str) {
-        until(&format!("the follower logs {text:?}"), async || self.has_logged(text)).await;
+        eventually(&format!("the follower logs {text:?}"), async || self.has_logged(text)).await;
     }
 }
 
@@ -99,15 +99,6 @@ impl Subscriber for Log {
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
     fn enter(&self, _: &span::Id) {}
     fn exit(&self, _: &span::Id) {}
-}
-
-pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 /// Starts a mesh of `count` peers.
@@ -158,12 +149,12 @@ pub(crate) fn is_cached(peers: &[Peer], key: usize) -> bool {
 
 pub(crate) async fn until_gone(peers: &[Peer], keys: RangeInclusive<usize>) {
     let is_gone = |key: usize| peers.iter().all(|peer| peer.cache.get(key.to_string()).is_none());
-    until(&format!("{keys:?} are invalidated"), async || keys.clone().all(is_gone)).await;
+    eventually(&format!("{keys:?} are invalidated"), async || keys.clone().all(is_gone)).await;
 }
 
 /// Waits until `change` invalidates the changed key and no other.
 pub(crate) async fn settle(peers: &[Peer], change: impl AsyncFn(usize)) {
-    until("a change invalidates only its key", async || {
+    eventually("a change invalidates only its key", async || {
         fill(peers, CHANGED..=UNCHANGED);
         change(CHANGED).await;
         until_gone(peers, CHANGED..=CHANGED).await;

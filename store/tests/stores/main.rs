@@ -8,8 +8,6 @@ mod follow_redis;
 mod followers;
 mod order;
 mod outage;
-#[path = "../../../tests/support/ports.rs"]
-mod ports;
 mod proxy;
 mod redis_connect;
 mod redis_errors;

@@ -5,9 +5,10 @@ use std::time::Duration;
 use sqlx::mysql::MySqlPoolOptions;
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{MySqlPool, PgPool};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use weft::{Mesh, Raw};
 use weft_store::{RedisStore, Saved, SqlStore, Store, StoredCache};
+use weft_test_support::wait_until_async;
 
 use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
@@ -39,15 +40,6 @@ fn cache(mesh: &Mesh, store: impl Store, queue: usize) -> StoredCache<String> {
     cache.timeout(Duration::from_millis(500)).owed_writes(queue).build().expect("a valid cache")
 }
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(DEADLINE, waiting).await.unwrap_or_else(|_| panic!("timed out until {what}"));
-}
-
 async fn value(store: &impl Store, key: &str) -> Option<String> {
     let rows = store.get_many(&[key.as_bytes()]).await.expect("it runs");
     rows[0].as_ref().map(|row| String::from_utf8_lossy(&row.bytes).into_owned())
@@ -55,7 +47,7 @@ async fn value(store: &impl Store, key: &str) -> Option<String> {
 
 async fn write_until_stored(cache: &StoredCache<String>, key: &str, value: Option<&str>) {
     let write = async || cache.put_many([(key, value.map(str::to_owned))]).await.is_ok();
-    until("a write succeeds", write).await;
+    wait_until_async("a write succeeds", DEADLINE, write).await;
 }
 
 /// Writes time out while the server is dead, and must not overwrite those after its restart.
@@ -107,7 +99,10 @@ async fn check_delayed_request<S: Store>(
         }
         write_until_stored(&users, &key, later).await;
         proxy.release();
-        until("the server has closed the old connection", async || proxy.open() <= 1).await;
+        wait_until_async("the server has closed the old connection", DEADLINE, async || {
+            proxy.open() <= 1
+        })
+        .await;
         assert_eq!(value(&direct, &key).await.as_deref(), later, "request {request} was delayed");
     }
 }

@@ -5,6 +5,7 @@ use std::process::{Child, Command, Stdio};
 use redis::{Client, cmd};
 use weft::Raw;
 use weft_store::{RedisStore, Store, presets};
+use weft_test_support::ports;
 
 use crate::adapters::{eventually, get, put, redis_command, scan_all, unique_cluster};
 use crate::proxy::Proxy;
@@ -54,7 +55,7 @@ async fn redis_sentinel_is_refused_as_a_server_and_followed_as_a_directory() {
     })
     .await;
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (config, port) = (directory.path().join("sentinel.conf"), crate::ports::reserve().port());
+    let (config, port) = (directory.path().join("sentinel.conf"), ports::reserve().port());
     let settings =
         format!("bind 127.0.0.1\nport {port}\nsentinel monitor shop 127.0.0.1 {old_port} 1");
     std::fs::write(&config, settings).expect("a configuration file");

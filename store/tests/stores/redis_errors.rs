@@ -7,6 +7,7 @@ use redis::aio::{ConnectionManager, ConnectionManagerConfig};
 use redis::cluster::ClusterClient;
 use weft::Raw;
 use weft_store::{Change, RedisStore, Store, presets};
+use weft_test_support::ports;
 
 use crate::adapters::{
     DEADLINE, assert_permanent, assert_transient, delete, eventually, get, put, redis_command,
@@ -107,7 +108,7 @@ async fn two_servers() -> (Server, Server, Proxy) {
 /// Moves the proxy to `new`, and demotes `old` to a replica that receives no more writes.
 async fn fail_over(old: &Server, new: &Server, proxy: &Proxy) {
     proxy.redirect(new.port());
-    let unreachable = crate::ports::reserve().port();
+    let unreachable = ports::reserve().port();
     redis_command::<()>(&old.url(), &format!("REPLICAOF 127.0.0.1 {unreachable}")).await;
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use sqlx::{Connection as _, MySqlConnection, PgConnection};
 use tempfile::TempDir;
+use weft_test_support::ports;
 
 /// How long a server may take to answer.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -75,7 +76,7 @@ impl Server {
         let said = [prepared.stdout, prepared.stderr].concat();
         let said = String::from_utf8_lossy(&said);
         assert!(prepared.status.success(), "{kind:?} can't be set up: {said}");
-        let port = crate::ports::reserve().port();
+        let port = ports::reserve().port();
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let process = run(kind, &data, port, &arguments);
         let mut server = Self { kind, folder, port, arguments, process };

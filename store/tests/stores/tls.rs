@@ -7,6 +7,7 @@ use std::process::Command;
 use tempfile::TempDir;
 use weft::Raw;
 use weft_store::presets;
+use weft_test_support::ports;
 
 use crate::adapters::{Sql as _, pool, unique_cluster};
 use crate::servers::{Kind, Server};
@@ -62,7 +63,7 @@ async fn tls_preset_connects_to_redis() {
         return;
     }
     let (_directory, certificate, key) = certificate();
-    let port = crate::ports::reserve().port().to_string();
+    let port = ports::reserve().port().to_string();
     let files = ["--tls-cert-file", &certificate, "--tls-key-file", &key];
     let arguments = [files, ["--tls-port", &port, "--tls-auth-clients", "no"]].concat();
     let server = Server::start_with(Kind::Redis, &arguments).await;

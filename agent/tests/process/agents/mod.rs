@@ -350,18 +350,6 @@ impl Drop for Agent {
 /// How often a condition is looked at: the admin interface answers in well under a millisecond.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 
-/// Waits until `done`; looks at it every 20 ms.
-///
-/// # Panics
-/// When it is not so within `deadline`.
-pub(crate) fn wait_until(what: &str, deadline: Duration, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < deadline, "not within {deadline:?}: {what}");
-        std::thread::sleep(POLL);
-    }
-}
-
 /// Sends a signal to a process of ours that nobody has waited for yet.
 pub(crate) fn signal(child: &Child, number: i32) {
     let pid = i32::try_from(child.id()).expect("process ids are positive i32");

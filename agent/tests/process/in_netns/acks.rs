@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use pollster::block_on;
 use weft::{AckError, Acks, Mesh};
+use weft_test_support::wait_until;
 
 use super::timing::{alive, mesh_on};
 use super::{PORT, agent_on};
-use crate::agents::{Agent, wait_until};
+use crate::agents::Agent;
 use crate::netns::Net;
 use crate::support::{NAMESPACE, SOON, wait_for_convergence};
 

@@ -3,7 +3,9 @@
 
 use std::net::SocketAddr;
 
-use super::{GROUP, Host, Net, PORT, SOON, WEFT, agent_on, publish_on_all, wait_until};
+use weft_test_support::wait_until;
+
+use super::{GROUP, Host, Net, PORT, SOON, WEFT, agent_on, publish_on_all};
 use crate::agents::{Agent, AgentSpec};
 use crate::support::{agree, flushes, wait_for_agreement, wait_for_convergence};
 

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use weft_test_support::wait_until;
+
 use super::{agent_on, seeded_with};
-use crate::agents::{Agent, wait_until};
+use crate::agents::Agent;
 use crate::netns::{Cut, Net};
 use crate::support::{SOON, publish_on_all, wait_for_agreement, wait_for_convergence};
 

@@ -2,9 +2,9 @@
 
 use pollster::block_on;
 use weft::{Mesh, Raw, Replicated};
+use weft_test_support::wait_until;
 
 use super::{PORT, start_on};
-use crate::agents::wait_until;
 use crate::netns::Net;
 use crate::support::SOON;
 

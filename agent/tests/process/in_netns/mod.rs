@@ -20,8 +20,9 @@ use std::time::{Duration, Instant};
 
 use pollster::block_on;
 use weft::{Mesh, MeshBuilder};
+use weft_test_support::wait_until;
 
-use crate::agents::{Agent, AgentSpec, wait_until};
+use crate::agents::{Agent, AgentSpec};
 use crate::netns::{Cut, Host, Net, inside};
 use crate::support::{
     SOON, Vector, WEFT, complete_vector, flushes, metric_of_all, publish, publish_on_all,

@@ -1,7 +1,9 @@
 //! Paths that carry less than an Ethernet frame: from the start, from one moment on, or too little.
 
+use weft_test_support::wait_until;
+
 use super::seeded;
-use crate::agents::{Agent, wait_until};
+use crate::agents::Agent;
 use crate::netns::{Host, Net};
 use crate::support::{SOON, flushes, publish, publish_on_all, wait_for_convergence};
 

@@ -13,9 +13,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use weft_test_support::wait_until;
 
 use super::let_pass;
-use crate::agents::{signal, wait_until};
+use crate::agents::signal;
 use crate::netns::{Cut, Net};
 use crate::support::{SOON, WEFT};
 

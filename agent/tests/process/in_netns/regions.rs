@@ -9,9 +9,10 @@ use tempfile::NamedTempFile;
 use weft::{Cache, Mesh, Raw, Replicated, Stage};
 use weft_proto::limits::LOG_BYTES_DEFAULT;
 use weft_proto::rng::mix;
+use weft_test_support::wait_until;
 
 use super::{PORT, let_pass, start_on};
-use crate::agents::{Agent, AgentSpec, wait_until};
+use crate::agents::{Agent, AgentSpec};
 use crate::netns::Cut;
 use crate::netns::wan::{SERVICE_PORT, Wan};
 use crate::support::{SOON, WEFT};

@@ -11,9 +11,10 @@ use tempfile::NamedTempFile;
 use weft_proto::error::DropReason;
 use weft_proto::id::ClusterName;
 use weft_proto::wire::packet::{Header, VERSION};
+use weft_test_support::wait_until;
 
 use super::{GROUP, PORT};
-use crate::agents::{Agent, AgentSpec, wait_until};
+use crate::agents::{Agent, AgentSpec};
 use crate::netns::tap::{Tap, socket_on, volley};
 use crate::netns::{Host, Net};
 use crate::support::{

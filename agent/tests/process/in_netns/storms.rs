@@ -15,9 +15,9 @@ use std::time::Duration;
 use pollster::block_on;
 use weft::{Cache, EntryOptions, Invalidate, Mesh};
 use weft_proto::rng::Rng;
+use weft_test_support::wait_until;
 
 use super::timing::Meshes;
-use crate::agents::wait_until;
 use crate::netns::Net;
 use crate::support::{NAMESPACE, SOON};
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use weft::{BatchWatch, Key, MemberState, Mesh, WatchBatch, monotonic_nanos};
+use weft_test_support::wait_until;
 
 use super::{PORT, start_on};
 use crate::netns::Net;
@@ -63,11 +64,7 @@ impl Meshes {
     }
 
     pub(super) fn wait(&self, what: &str, done: impl Fn(&Self) -> bool) {
-        let begin = Instant::now();
-        while !done(self) {
-            assert!(begin.elapsed() < SOON, "not within {SOON:?}: {what}");
-            std::thread::sleep(LOOK_EVERY);
-        }
+        wait_until(what, SOON, || done(self));
     }
 
     /// Whether everyone believes everyone alive.

@@ -6,7 +6,8 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::agents::wait_until;
+use weft_test_support::wait_until;
+
 use crate::netns::{Host, Net};
 use crate::support::{SOON, WEFT};
 

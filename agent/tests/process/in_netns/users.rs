@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::agents::wait_until;
+use weft_test_support::wait_until;
+
 use crate::netns::{Host, Net};
 use crate::support::{SOON, WEFT};
 

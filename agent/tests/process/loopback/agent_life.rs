@@ -7,8 +7,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_test_support::wait_until;
 
-use crate::agents::{Agent, signal, wait_until};
+use crate::agents::{Agent, signal};
 use crate::support::{
     NAMESPACE, SOON, WEFT, loopback_agent, loopback_mesh, names_in_state, publish, publish_on_all,
     wait_for_agreement, wait_for_convergence, wait_for_vector,

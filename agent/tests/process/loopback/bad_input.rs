@@ -7,8 +7,9 @@ use weft_proto::id::{ClusterName, ClusterTag};
 use weft_proto::limits::PACKET_BYTES_MAX;
 use weft_proto::wire::packet::{HEADER_BYTES, Header, MAGIC, VERSION};
 use weft_proto::wire::seal::seal_plain;
+use weft_test_support::wait_until;
 
-use crate::agents::{Agent, wait_until};
+use crate::agents::Agent;
 use crate::support::{
     SOON, complete_vector, loopback_mesh, names_in_state, publish, wait_for_convergence,
 };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use weft::{EntryOptions, Mesh, Traffic, WatchFilter};
+use weft_test_support::ports;
 
 use super::keys::weft;
 use super::{eventually, peer, shows, start};
@@ -92,7 +93,7 @@ async fn a_million_tags_and_ten_thousand_prefixes_that_nobody_has_leave_everythi
 
 #[tokio::test]
 async fn a_peer_whose_only_seed_is_itself_is_the_first_one() {
-    let addr = crate::ports::reserve();
+    let addr = ports::reserve();
     let mesh = start(Mesh::builder("itself").name("one").bind(addr).seed(addr.to_string())).await;
     assert!(timeout(Duration::from_secs(30), mesh.ready()).await.expect("after ten seconds"));
     assert_eq!(mesh.status().warnings, [""; 0]);

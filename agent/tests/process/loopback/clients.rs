@@ -5,10 +5,11 @@ use std::process::{Child, Command, Output, Stdio};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 use weft_agent::admin::{AdminError, AdminInterface};
+use weft_test_support::{ports, wait_until};
 
 use super::keys::{new_key_file, weft};
 use super::{peer, start};
-use crate::agents::{Agent, wait_until};
+use crate::agents::Agent;
 use crate::support::{SOON, WEFT, loopback_agent, publish};
 
 /// The answer is no.
@@ -127,7 +128,7 @@ fn an_agent_that_takes_nobody_in_holds_no_client_up() {
 
 /// Starts two agents that have each other as seeds, with these flags, and gives the second.
 fn two(first: [&str; 2], second: [&str; 2]) -> [Agent; 2] {
-    let addr = crate::ports::reserve();
+    let addr = ports::reserve();
     let spec = loopback_agent("first").with(first[0], first[1]);
     let first = Agent::start(spec.with("--seed", addr));
     let spec = loopback_agent("second").with("--bind", addr).with(second[0], second[1]);

@@ -9,11 +9,12 @@ use weft::Raw;
 use weft_agent::admin::AdminInterface;
 use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::wire::value::VALUE_KEY_BYTES_MAX;
+use weft_test_support::wait_until;
 
 use super::clients::{AGENT, USAGE, ask, said, text, watch};
 use super::keys::weft;
 use super::{peer, start};
-use crate::agents::{Agent, wait_until};
+use crate::agents::Agent;
 use crate::support::{SOON, WEFT, loopback_agent};
 
 /// Starts a ready agent that replicates `carts`.

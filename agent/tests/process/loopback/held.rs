@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tokio::task::JoinSet;
 use weft::{Json, Mesh, Postcard, Raw, Replicated, ReplicatedError};
+use weft_test_support::wait_until;
 
 use super::{all_see_each_other, eventually, peer, start};
-use crate::agents::{Agent, wait_until};
+use crate::agents::Agent;
 use crate::support::{SOON, WEFT, loopback_agent};
 
 async fn hold(mesh: &Mesh) -> Replicated<String> {

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use pollster::block_on;
 use weft::{Cache, Mesh, PublishError, Raw, ReplicatedError, Written};
+use weft_test_support::wait_until;
 
 use super::stale::{MARK, Reader, SEED, has_stopped};
 use super::{peer, start};
-use crate::agents::{signal, wait_until};
+use crate::agents::signal;
 use crate::support::SOON;
 
 const TTL: Duration = Duration::from_millis(200);

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tempfile::TempDir;
 use weft::{Mesh, StartError, new_key};
 use weft_proto::error::DropReason;
+use weft_test_support::{ports, wait_until};
 
 use super::{all_see_each_other, applies, peer, start};
-use crate::agents::{Agent, AgentSpec, signal, wait_until};
+use crate::agents::{Agent, AgentSpec, signal};
 use crate::support::{
     SOON, WEFT, flushes, loopback_agent, publish, wait_for_agreement, wait_for_convergence,
 };
@@ -149,7 +150,7 @@ fn a_key_file_that_others_can_read_is_refused_and_never_shown() {
 /// What the process that runs this command says until it is told to leave; `meanwhile` gets its
 /// admin address once it answers there.
 fn everything_said(spec: &AgentSpec, meanwhile: impl FnOnce(&str)) -> String {
-    let http = crate::ports::reserve().to_string();
+    let http = ports::reserve().to_string();
     let mut child = spec.clone().with("--http", &http).command().spawn().expect("it runs");
     let mut stderr = child.stderr.take().expect("it is piped");
     let reader = std::thread::spawn(move || {

@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::agents::{Agent, wait_until};
+use weft_test_support::wait_until;
+
+use crate::agents::Agent;
 use crate::support::{
     agree, flushes, loopback_agent, publish, publish_on_all, wait_for_convergence,
 };

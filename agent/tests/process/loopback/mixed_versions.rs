@@ -7,8 +7,9 @@ use std::io::BufRead as _;
 use std::thread::JoinHandle;
 
 use serde_json::{Value, json};
+use weft_test_support::{ports, wait_until};
 
-use crate::agents::{Agent, AgentSpec, wait_until};
+use crate::agents::{Agent, AgentSpec};
 use crate::support::{NAMESPACE, SOON, WEFT, flushes, publish, wait_for_agreement};
 
 /// Invalidations that each agent publishes.
@@ -97,7 +98,7 @@ fn mixed_versions_share_a_region_link() {
                 [("WEFT_LINK_KEY", "02".repeat(32)), ("WEFT_CARRY", "users,carts".into())];
             peer(binary, name, region).env(variables.map(|(name, value)| (name.to_owned(), value)))
         };
-        let address = crate::ports::reserve();
+        let address = ports::reserve();
         let us = gateway(listens, "us-1", "us").with("--link", "eu").with("--gateway", address);
         let eu = gateway(dials, "eu-1", "eu").with("--link", format!("us={address}"));
         // Each gateway has a peer of the other version behind it.

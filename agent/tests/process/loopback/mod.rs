@@ -33,14 +33,10 @@ mod wakers;
 mod watching;
 mod writes;
 
-use std::time::{Duration, Instant};
-
 use weft::{Mesh, MeshBuilder, Status};
+use weft_test_support::wait_until_async;
 
 use crate::support::SOON;
-
-/// How often what no status tells is looked at, such as what a cache holds.
-const POLL: Duration = Duration::from_millis(10);
 
 /// A mesh of this process on any free loopback port.
 fn peer(cluster: &str, name: &str) -> MeshBuilder {
@@ -54,11 +50,7 @@ async fn start(builder: MeshBuilder) -> Mesh {
 
 /// Waits until `done`, letting everything else run meanwhile.
 async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < SOON, "not within {SOON:?}: {what}");
-        tokio::time::sleep(POLL).await;
-    }
+    wait_until_async(what, SOON, async || done()).await;
 }
 
 /// Waits until a mesh's status is as it should be, and returns it.

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use pollster::block_on;
 use weft::{Cache, Mesh, WatchBatch, Written};
+use weft_test_support::wait_until;
 
 use super::stale::SEED;
 use super::{peer, start};
-use crate::agents::wait_until;
 use crate::support::SOON;
 
 /// Nobody else here has it: the limit counts all threads of a user.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
+use weft_test_support::wait_until;
 
 use super::keys::weft;
 use crate::agents::Agent;
@@ -126,7 +127,7 @@ fn released_snapshot_and_keys_are_loaded_by_an_agent() {
     let spec = loopback_agent("a").with("--cluster", "shop").with("--held", "carts");
     let spec = spec.with("--held-dir", path("held-dir")).with("--key-file", path("mesh-keys.txt"));
     let agent = Agent::start(spec);
-    crate::agents::wait_until("the agent is ready", SOON, || agent.get("/readyz").is_ok());
+    wait_until("the agent is ready", SOON, || agent.get("/readyz").is_ok());
     let address = agent.http().to_string();
     assert_eq!(
         weft(&["get", "-n", "carts", "ann", "--agent", &address]).stdout.trim_ascii(),

@@ -11,9 +11,10 @@ use std::process::Command;
 
 use saphyr::{LoadableYamlNode as _, Yaml};
 use tempfile::TempDir;
+use weft_test_support::wait_until;
 
 use super::keys::weft;
-use crate::agents::{Agent, AgentSpec, wait_until};
+use crate::agents::{Agent, AgentSpec};
 use crate::support::{SOON, WEFT};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");

@@ -6,10 +6,11 @@ use std::path::Path;
 
 use serde_json::json;
 use weft::{Json, Mesh, Raw, RestoreError};
+use weft_test_support::wait_until;
 
 use super::keys::weft;
 use super::{all_see_each_other, peer, start};
-use crate::agents::{Agent, AgentSpec, wait_until};
+use crate::agents::{Agent, AgentSpec};
 use crate::support::{SOON, WEFT, loopback_agent};
 
 const COMPAT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat");

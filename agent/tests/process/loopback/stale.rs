@@ -5,9 +5,10 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use weft::{Behind, ConsistencyToken, Mesh};
+use weft_test_support::wait_until;
 
 use super::{all_see_each_other, applies, eventually, peer, start};
-use crate::agents::{Agent, POLL, signal, wait_until};
+use crate::agents::{Agent, POLL, signal};
 use crate::support::{SOON, WEFT, loopback_agent, wait_for_agreement};
 
 /// Longer than a fresh horizon is old, on a busy machine too.

@@ -2,10 +2,10 @@
 //! and no reactor of it.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use pollster::block_on;
 use weft::{Mesh, MeshBuilder, WatchFilter, new_key};
+use weft_test_support::wait_until;
 
 use crate::support::SOON;
 
@@ -17,14 +17,6 @@ fn lone_port() -> SocketAddr {
 
 fn peer(name: &str, addr: SocketAddr) -> MeshBuilder {
     Mesh::builder("stopping").name(name).bind(addr)
-}
-
-fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !done() {
-        assert!(begun.elapsed() < SOON, "not within {SOON:?}: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 #[test]
@@ -48,7 +40,7 @@ fn a_port_is_free_soon_after_the_last_handle_is_dropped() {
         let _ = unheard.as_mut().poll(&mut std::task::Context::from_waker(waker));
     }
     drop(mesh);
-    until("the port is free", || std::net::UdpSocket::bind(addr).is_ok());
+    wait_until("the port is free", SOON, || std::net::UdpSocket::bind(addr).is_ok());
 }
 
 #[test]
@@ -78,7 +70,7 @@ fn every_call_works_without_a_runtime() {
     let second = peer("second", lone_port()).key(old.clone()).seed(seed);
     let second = block_on(second.start()).expect("it starts");
     let meshes = [first, second];
-    until("they see each other", || {
+    wait_until("they see each other", SOON, || {
         meshes.iter().all(|mesh| mesh.status().members_alive == 2 && mesh.status().joined)
     });
 

@@ -10,10 +10,11 @@ use weft::{
     WatchEvent, WatchFilter,
 };
 use weft_proto::limits::LOG_BYTES_MIN;
+use weft_test_support::wait_until;
 
 use super::keys::{new_key_file, weft};
 use super::{SOON, all_see_each_other, eventually, peer, start};
-use crate::agents::{Agent, POLL, wait_until};
+use crate::agents::{Agent, POLL};
 use crate::support::{WEFT, loopback_agent};
 
 mod operations;
