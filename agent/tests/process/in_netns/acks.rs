@@ -10,7 +10,7 @@ use pollster::block_on;
 use weft::{AckError, Acks, Mesh};
 use weft_test_support::wait_until;
 
-use super::timing::{alive, mesh_on};
+use super::measurement::{alive, mesh_on};
 use super::{PORT, agent_on};
 use crate::agents::Agent;
 use crate::netns::Net;

@@ -16,8 +16,8 @@ use weft::Key;
 use weft_proto::wire::packet::HEADER_BYTES;
 
 use super::PORT;
-use super::sealed::{KEY, packets};
-use super::timing::{Load, Meshes, median, quantile, setting};
+use super::encryption::{KEY, packets};
+use super::measurement::{Load, Meshes, median, quantile, setting};
 use crate::netns::tap::{Tap, socket_on, volley};
 use crate::netns::{Net, inside};
 

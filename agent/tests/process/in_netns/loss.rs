@@ -10,7 +10,7 @@
 use std::time::{Duration, Instant};
 
 use super::let_pass;
-use super::timing::{Load, Meshes, median, quantile, setting};
+use super::measurement::{Load, Meshes, median, quantile, setting};
 use crate::netns::Net;
 
 const PEERS: usize = 5;

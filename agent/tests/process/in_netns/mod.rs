@@ -2,19 +2,19 @@
 
 mod acks;
 mod addresses;
+mod bulk_invalidation;
+mod cache_consistency;
+mod encryption;
 mod flood;
 mod freshness;
-mod held;
 mod loss;
-mod paths;
-mod readers;
+mod measurement;
+mod mtu;
+mod partition_recovery;
 mod regions;
-mod sealed;
-mod split;
-mod storms;
-mod timing;
+mod replicated;
 mod tutorial;
-mod users;
+mod unix_users;
 
 use std::time::{Duration, Instant};
 

@@ -129,6 +129,6 @@ fn real_packets_with_any_byte_damaged_change_nothing() {
 
 #[test]
 fn an_empty_prefix_is_refused_for_it_would_drop_everything() {
-    let run = super::keys::weft(&["invalidate", "--prefix=", "--agent", "127.0.0.1:1"]);
+    let run = super::encryption::weft(&["invalidate", "--prefix=", "--agent", "127.0.0.1:1"]);
     assert_eq!(run.status.code(), Some(2), "{run:?}");
 }

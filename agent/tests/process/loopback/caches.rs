@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use weft::{EntryOptions, Mesh, Traffic, WatchFilter};
 use weft_test_support::ports;
 
-use super::keys::weft;
+use super::encryption::weft;
 use super::{eventually, peer, shows, start};
 use crate::agents::Agent;
 use crate::support::loopback_agent;

@@ -11,8 +11,8 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::wire::value::VALUE_KEY_BYTES_MAX;
 use weft_test_support::wait_until;
 
-use super::clients::{AGENT, USAGE, ask, said, text, watch};
-use super::keys::weft;
+use super::client_errors::{AGENT, USAGE, ask, said, text, watch};
+use super::encryption::weft;
 use super::{peer, start};
 use crate::agents::Agent;
 use crate::support::{SOON, WEFT, loopback_agent};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft::{Cache, EntryOptions, Mesh};
 
 use super::eventually;
-use super::writes::mesh_of;
+use super::write_ordering::mesh_of;
 
 /// Fills a key so that it hangs on the lease; whether the peer knows that.
 fn hang(cache: &Cache<u32>, lease: &str) -> bool {

@@ -8,7 +8,7 @@ use std::process::Command;
 use tempfile::TempDir;
 use weft_test_support::wait_until;
 
-use super::keys::weft;
+use super::encryption::weft;
 use crate::agents::Agent;
 use crate::support::{SOON, WEFT, loopback_agent};
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use weft::{Json, Mesh, Raw, RestoreError};
 use weft_test_support::wait_until;
 
-use super::keys::weft;
+use super::encryption::weft;
 use super::{all_see_each_other, peer, start};
 use crate::agents::{Agent, AgentSpec};
 use crate::support::{SOON, WEFT, loopback_agent};

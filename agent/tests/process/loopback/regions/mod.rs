@@ -12,15 +12,15 @@ use weft::{
 use weft_proto::limits::LOG_BYTES_MIN;
 use weft_test_support::wait_until;
 
-use super::keys::{new_key_file, weft};
+use super::encryption::{new_key_file, weft};
 use super::{SOON, all_see_each_other, eventually, peer, start};
 use crate::agents::{Agent, POLL};
 use crate::support::{WEFT, loopback_agent};
 
+mod multi_hop;
 mod operations;
-mod values;
-mod ways;
-mod withheld;
+mod progress_reports;
+mod replicated;
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);

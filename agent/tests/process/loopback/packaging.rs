@@ -13,7 +13,7 @@ use saphyr::{LoadableYamlNode as _, Yaml};
 use tempfile::TempDir;
 use weft_test_support::wait_until;
 
-use super::keys::weft;
+use super::encryption::weft;
 use crate::agents::{Agent, AgentSpec};
 use crate::support::{SOON, WEFT};
 

@@ -13,7 +13,7 @@ use pollster::block_on;
 use weft::{Cache, Mesh, WatchBatch, Written};
 use weft_test_support::wait_until;
 
-use super::stale::SEED;
+use super::freshness::SEED;
 use super::{peer, start};
 use crate::support::SOON;
 
@@ -125,7 +125,7 @@ fn a_watcher_without_threads() {
 /// Runs one of the tests above that do nothing by themselves.
 fn run(test: &str) {
     let mut child = Command::new(std::env::current_exe().expect("this test has a path"));
-    child.args(["--exact", "--ignored", &format!("loopback::no_threads::{test}")]);
+    child.args(["--exact", "--ignored", &format!("loopback::thread_limit::{test}")]);
     let output = child.env(SEED, "none").output().expect("this test can be started");
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("1 passed"), "{output:?}");

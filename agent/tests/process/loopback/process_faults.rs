@@ -10,7 +10,7 @@ use pollster::block_on;
 use weft::{Cache, Mesh, PublishError, Raw, ReplicatedError, Written};
 use weft_test_support::wait_until;
 
-use super::stale::{MARK, Reader, SEED, has_stopped};
+use super::freshness::{MARK, Reader, SEED, has_stopped};
 use super::{peer, start};
 use crate::agents::signal;
 use crate::support::SOON;
@@ -63,7 +63,8 @@ async fn a_reader_of_values_that_expire() {
 
 #[test]
 fn a_process_that_was_stopped_returns_nothing_that_expired_meanwhile() {
-    let mut reader = Reader::spawn("loopback::held_up::a_reader_of_values_that_expire", "none");
+    let mut reader =
+        Reader::spawn("loopback::process_faults::a_reader_of_values_that_expire", "none");
     for _ in 0..10 {
         let rounds =
             |answer: String| answer.split(' ').next_back().unwrap().parse::<u32>().unwrap();

@@ -89,7 +89,7 @@ async fn applied_waits_for_large_values_and_for_values_that_left_the_log() {
             importing.pause("eu", true).await.expect("published");
             eventually("the import stops", || !there.status().regions[0].imports).await;
         }
-        let value = |key| values::noise(4 * round + key, 1_000_000);
+        let value = |key| replicated::noise(4 * round + key, 1_000_000);
         for key in 0..4 {
             ours[1].set(key.to_string(), &value(key)).await.expect("published");
         }

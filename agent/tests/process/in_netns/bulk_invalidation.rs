@@ -17,7 +17,7 @@ use weft::{Cache, EntryOptions, Invalidate, Mesh};
 use weft_proto::rng::Rng;
 use weft_test_support::wait_until;
 
-use super::timing::Meshes;
+use super::measurement::Meshes;
 use crate::netns::Net;
 use crate::support::{NAMESPACE, SOON};
 

@@ -7,7 +7,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use weft_agent::admin::{AdminError, AdminInterface};
 use weft_test_support::{ports, wait_until};
 
-use super::keys::{new_key_file, weft};
+use super::encryption::{new_key_file, weft};
 use super::{peer, start};
 use crate::agents::Agent;
 use crate::support::{SOON, WEFT, loopback_agent, publish};

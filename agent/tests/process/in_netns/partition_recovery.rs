@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use weft::monotonic_nanos;
 
-use super::timing::{Load, Meshes, alive, setting};
+use super::measurement::{Load, Meshes, alive, setting};
 use crate::netns::{Cut, Net};
 
 const PEERS: usize = 5;

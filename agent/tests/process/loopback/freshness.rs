@@ -147,7 +147,7 @@ pub(super) fn has_stopped(pid: u32) -> bool {
 #[test]
 fn the_first_read_of_a_process_that_was_stopped_refuses_what_is_too_old() {
     let agent = Agent::start(loopback_agent("other"));
-    let mut reader = Reader::spawn("loopback::stale::a_reader", &agent.mesh().to_string());
+    let mut reader = Reader::spawn("loopback::freshness::a_reader", &agent.mesh().to_string());
     let filled = {
         assert_eq!(reader.read(), "hit");
         Instant::now()
