@@ -5,9 +5,14 @@
 //! means "not yet".
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tempfile::TempDir;
 use weft_test_support::wait_until;
 
 use crate::agents::{Agent, AgentSpec, POLL};
@@ -20,6 +25,29 @@ pub(crate) const SOON: Duration = Duration::from_secs(30);
 pub(crate) const NAMESPACE: &str = "users";
 /// Keys in one admin request: small enough that a request is answered in time at high loss.
 const KEYS_PER_REQUEST: usize = 500;
+
+/// Runs the binary to completion, without this process's `WEFT_*` variables.
+pub(crate) fn weft(args: &[&str]) -> Output {
+    let mut command = Command::new(WEFT);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("WEFT_") {
+            command.env_remove(name);
+        }
+    }
+    command.args(args).output().expect("the binary runs")
+}
+
+/// A new key in a file of its own, and its id.
+pub(crate) fn new_key_file(dir: &TempDir, name: &str) -> (PathBuf, String) {
+    let made = weft(&["keys", "new"]);
+    assert!(made.status.success());
+    let path = dir.path().join(name);
+    std::fs::write(&path, &made.stdout).expect("room");
+    std::fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("our own file");
+    let said = String::from_utf8(made.stderr).expect("text");
+    let id = said.trim().rsplit(' ').next().expect("its id").to_owned();
+    (path, id)
+}
 
 /// An agent on loopback, on any free port.
 pub(crate) fn loopback_agent(name: &str) -> AgentSpec {

@@ -11,7 +11,7 @@ use weft_test_support::wait_until;
 
 use crate::agents::Agent;
 use crate::support::{
-    SOON, complete_vector, loopback_mesh, names_in_state, publish, wait_for_convergence,
+    SOON, complete_vector, loopback_mesh, names_in_state, publish, wait_for_convergence, weft,
 };
 
 /// Datagrams of each kind.
@@ -129,6 +129,6 @@ fn real_packets_with_any_byte_damaged_change_nothing() {
 
 #[test]
 fn an_empty_prefix_is_refused_for_it_would_drop_everything() {
-    let run = super::encryption::weft(&["invalidate", "--prefix=", "--agent", "127.0.0.1:1"]);
+    let run = weft(&["invalidate", "--prefix=", "--agent", "127.0.0.1:1"]);
     assert_eq!(run.status.code(), Some(2), "{run:?}");
 }

@@ -7,10 +7,9 @@ use tokio::time::timeout;
 use weft::{EntryOptions, Mesh, Traffic, WatchFilter};
 use weft_test_support::ports;
 
-use super::encryption::weft;
 use super::{eventually, peer, shows, start};
 use crate::agents::Agent;
-use crate::support::loopback_agent;
+use crate::support::{loopback_agent, weft};
 
 fn has_stats(mesh: &Mesh, namespace: &str) -> bool {
     mesh.metrics().caches.iter().any(|(name, _)| name == namespace)

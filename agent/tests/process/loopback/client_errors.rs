@@ -7,10 +7,9 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use weft_agent::admin::{AdminError, AdminInterface};
 use weft_test_support::{ports, wait_until};
 
-use super::encryption::{new_key_file, weft};
 use super::{peer, start};
 use crate::agents::Agent;
-use crate::support::{SOON, WEFT, loopback_agent, publish};
+use crate::support::{SOON, WEFT, loopback_agent, new_key_file, publish, weft};
 
 /// The answer is no.
 const NO: i32 = 1;

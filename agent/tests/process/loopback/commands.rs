@@ -12,10 +12,9 @@ use weft_proto::wire::value::VALUE_KEY_BYTES_MAX;
 use weft_test_support::wait_until;
 
 use super::client_errors::{AGENT, USAGE, ask, said, text, watch};
-use super::encryption::weft;
 use super::{peer, start};
 use crate::agents::Agent;
-use crate::support::{SOON, WEFT, loopback_agent};
+use crate::support::{SOON, WEFT, loopback_agent, weft};
 
 /// Starts a ready agent that replicates `carts`.
 fn replica() -> Agent {

@@ -3,11 +3,9 @@
 use std::fs::Permissions;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tempfile::TempDir;
 use weft::{Mesh, StartError, new_key};
 use weft_proto::error::DropReason;
 use weft_test_support::{ports, wait_until};
@@ -15,30 +13,9 @@ use weft_test_support::{ports, wait_until};
 use super::{all_see_each_other, applies, peer, start};
 use crate::agents::{Agent, AgentSpec, signal};
 use crate::support::{
-    SOON, WEFT, flushes, loopback_agent, publish, wait_for_agreement, wait_for_convergence,
+    SOON, WEFT, flushes, loopback_agent, new_key_file, publish, wait_for_agreement,
+    wait_for_convergence, weft,
 };
-
-pub(super) fn weft(args: &[&str]) -> Output {
-    let mut command = Command::new(WEFT);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("WEFT_") {
-            command.env_remove(name);
-        }
-    }
-    command.args(args).output().expect("the binary runs")
-}
-
-/// A new key in a file of its own, and its id.
-pub(super) fn new_key_file(dir: &TempDir, name: &str) -> (PathBuf, String) {
-    let made = weft(&["keys", "new"]);
-    assert!(made.status.success());
-    let path = dir.path().join(name);
-    std::fs::write(&path, &made.stdout).expect("room");
-    std::fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("our own file");
-    let said = String::from_utf8(made.stderr).expect("text");
-    let id = said.trim().rsplit(' ').next().expect("its id").to_owned();
-    (path, id)
-}
 
 fn keyed_mesh(names: &[&str], keys: &Path) -> Vec<Agent> {
     let mut agents: Vec<Agent> = Vec::new();

@@ -13,9 +13,8 @@ use saphyr::{LoadableYamlNode as _, Yaml};
 use tempfile::TempDir;
 use weft_test_support::wait_until;
 
-use super::encryption::weft;
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{SOON, WEFT};
+use crate::support::{SOON, WEFT, weft};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Where key, token and settings are on a real host.

@@ -8,9 +8,8 @@ use std::process::Command;
 use tempfile::TempDir;
 use weft_test_support::wait_until;
 
-use super::encryption::weft;
 use crate::agents::Agent;
-use crate::support::{SOON, WEFT, loopback_agent};
+use crate::support::{SOON, WEFT, loopback_agent, weft};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat/b31bfee");
 

@@ -8,10 +8,9 @@ use serde_json::json;
 use weft::{Json, Mesh, Raw, RestoreError};
 use weft_test_support::wait_until;
 
-use super::encryption::weft;
 use super::{all_see_each_other, peer, start};
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{SOON, WEFT, loopback_agent};
+use crate::support::{SOON, WEFT, loopback_agent, weft};
 
 const COMPAT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat");
 

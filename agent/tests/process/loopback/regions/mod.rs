@@ -12,10 +12,9 @@ use weft::{
 use weft_proto::limits::LOG_BYTES_MIN;
 use weft_test_support::wait_until;
 
-use super::encryption::{new_key_file, weft};
 use super::{SOON, all_see_each_other, eventually, peer, start};
 use crate::agents::{Agent, POLL};
-use crate::support::{WEFT, loopback_agent};
+use crate::support::{WEFT, loopback_agent, new_key_file, weft};
 
 mod multi_hop;
 mod operations;
