@@ -4,7 +4,7 @@
 //! the run's directory. The coordinator verifies the results. Keys, clocks and journals are common
 //! to all systems; system-specific code is behind the traits in [`system`].
 
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead};
 use std::process;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -18,8 +18,8 @@ use crate::journal::{self, Entry};
 use crate::keys::{self, Key};
 use crate::pacer::Pacer;
 use crate::system::{self, Applied, Publisher, Stop};
-use crate::task::{ChildReport, Event, Order, Role, Task};
-use crate::{report, sys};
+use crate::task::{ChildReport, Event, Order, Role, Task, say};
+use crate::{stats, sys};
 
 /// Exit code of a child whose coordinator is gone; nobody reads it.
 const ORPHANED: i32 = 3;
@@ -41,13 +41,6 @@ pub(crate) fn run(task: &Task) -> anyhow::Result<()> {
         say(&Event::Failed { message: format!("{error:#}") });
     }
     outcome
-}
-
-/// Tells the coordinator. A coordinator that is gone needs no telling.
-pub(crate) fn say(event: &Event) {
-    let mut line = serde_json::to_string(event).expect("invariant: events are plain data");
-    line.push('\n');
-    io::stdout().lock().write_all(line.as_bytes()).ok();
 }
 
 fn listen() -> Channel<Order> {
@@ -110,9 +103,9 @@ fn publish(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
         .map(|(key, call)| Entry { hash: hasher.hash(key).0, at: call.started })
         .collect();
     journal::save(&task.journal, &entries)?;
-    let mut costs = report::histogram();
+    let mut costs = stats::histogram();
     calls.iter().for_each(|call| costs.saturating_record(call.took));
-    let publish_ns = Some(report::quantiles(&costs, 1.0));
+    let publish_ns = Some(stats::quantiles(&costs, 1.0));
     say(&Event::Report(ChildReport { publish_ns, ..ChildReport::default() }));
     drop(publishing);
     Ok(())

@@ -17,6 +17,7 @@ use crate::journal::{self, Entry};
 use crate::network::Network;
 use crate::report::{self, Figures, Lacking};
 use crate::server::{self, Server};
+use crate::stats;
 use crate::sys;
 use crate::task::{ChildReport, Event, Order, Quantiles, Role, System, Task, Wire};
 
@@ -205,7 +206,7 @@ fn assess(
     published.sort_unstable();
 
     let mut figures = Figures { cpu_seconds, ..Figures::default() };
-    let mut latency_ns = report::histogram();
+    let mut latency_ns = stats::histogram();
     let mut last = first;
     let mut wire = Some(Wire::default());
     let mut receivers = 0;
@@ -234,7 +235,7 @@ fn assess(
     }
     figures.seconds = nanos_to_seconds(last - first);
     figures.derive_rates(wire, receivers);
-    figures.latency_us = report::latency(&latency_ns);
+    figures.latency_us = stats::latency(&latency_ns);
     figures.publish_ns = of(Role::Publisher)
         .filter_map(|(_, report)| report.publish_ns)
         .reduce(|a, b| Quantiles { p50: a.p50.max(b.p50), p99: a.p99.max(b.p99) });

@@ -18,7 +18,7 @@ use serde::Serialize;
 use crate::fleet::{self, Process};
 use crate::network::{self, Host, Network};
 use crate::pacer::Pacer;
-use crate::report;
+use crate::stats;
 use crate::sys::{self, BATCH_MAX, DATAGRAM_BYTES_MAX, DatagramBatch};
 use crate::task::Quantiles;
 
@@ -52,16 +52,16 @@ impl Floor {
     /// The median of each figure.
     #[must_use]
     pub(crate) fn median(rounds: &[Self]) -> Self {
-        let of = |value: fn(&Self) -> f64| report::median(rounds.iter().map(value).collect());
-        let offload: Vec<f64> =
-            rounds.iter().filter_map(|round| round.gso_packets_per_second).collect();
+        let of =
+            |value: fn(&Self) -> f64| stats::median(rounds.iter().map(value)).unwrap_or_default();
+        let offload = rounds.iter().filter_map(|round| round.gso_packets_per_second);
         Self {
             fanout_us: Quantiles {
                 p50: of(|round| round.fanout_us.p50),
                 p99: of(|round| round.fanout_us.p99),
             },
             sendmmsg_packets_per_second: of(|round| round.sendmmsg_packets_per_second),
-            gso_packets_per_second: (!offload.is_empty()).then(|| report::median(offload)),
+            gso_packets_per_second: stats::median(offload),
             max_payload: DATAGRAM_BYTES_MAX,
         }
     }
@@ -137,7 +137,7 @@ fn fanout(
     // A thread of its own: its timers are precise, the coordinator's stay as they are.
     thread::scope(|scope| scope.spawn(|| send_paced(&socket, &to, count)).join())
         .map_err(|_| anyhow::anyhow!("the pacing thread panicked"))??;
-    let mut latency = report::histogram();
+    let mut latency = stats::histogram();
     for drain in &mut drains {
         let mut line = String::new();
         drain.output.read_line(&mut line)?;
@@ -146,7 +146,7 @@ fn fanout(
         }
     }
     check_complete(&latency, count * receivers as u64)?;
-    Ok(report::quantiles_us(&latency))
+    Ok(stats::quantiles_us(&latency))
 }
 
 /// A floor of which half was lost would be none.

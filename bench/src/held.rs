@@ -18,9 +18,8 @@ use tokio::task::JoinSet;
 use weft::{Mesh, Raw, Replicated};
 
 use crate::Output;
-use crate::machine;
 use crate::replicas;
-use crate::report::{self, Machine};
+use crate::summary::{self, Summary};
 
 /// Options of the replicated namespace benchmark.
 #[derive(Debug, Parser)]
@@ -71,8 +70,27 @@ struct Figures {
     cache_read_ns: f64,
     /// Memory of an entry beside its key and value.
     entry_bytes: f64,
-    machine: Machine,
-    commit: Option<String>,
+}
+
+impl Summary for Figures {
+    fn title(&self) -> String {
+        format!("{} values of {} bytes", self.entries, self.value_bytes)
+    }
+
+    fn rows(&self) -> Vec<(&'static str, f64, &'static str)> {
+        let redis = self.redis_writes_per_second.unwrap_or(f64::NAN);
+        vec![
+            ("invalidations applied by 4 other peers", self.invalidations_per_second, "/s"),
+            ("writes applied by 4 other replicas", self.writes_per_second, "/s"),
+            ("Redis writes with 4 replicas", redis, "/s"),
+            ("values copied by a joining replica", self.copied_per_second, "/s"),
+            ("write p99 at 10,000 writes/s", self.write_p99_us, "us"),
+            ("write p99 while a replica joins", self.copying_write_p99_us, "us"),
+            ("replicated read", self.read_ns, "ns"),
+            ("cache read", self.cache_read_ns, "ns"),
+            ("memory overhead per entry", self.entry_bytes, "bytes"),
+        ]
+    }
 }
 
 async fn join(name: &str, seed: Option<&Mesh>) -> anyhow::Result<Mesh> {
@@ -265,8 +283,6 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         read_ns,
         cache_read_ns,
         entry_bytes,
-        machine: machine::describe(),
-        commit: machine::commit(),
     })
 }
 
@@ -275,27 +291,5 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
 /// # Errors
 /// When a peer can't start, or values are missing.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let figures = runtime.block_on(measure(options))?;
-    runtime.shutdown_timeout(Duration::from_secs(1));
-    if options.output == Output::Json {
-        println!("{}", serde_json::to_string(&figures)?);
-        return Ok(());
-    }
-    let Figures { entries, value_bytes, machine, commit, .. } = &figures;
-    let redis = figures.redis_writes_per_second.unwrap_or(f64::NAN);
-    let figures = [
-        ("invalidations applied by 4 other peers", figures.invalidations_per_second, "/s"),
-        ("writes applied by 4 other replicas", figures.writes_per_second, "/s"),
-        ("Redis writes with 4 replicas", redis, "/s"),
-        ("values copied by a joining replica", figures.copied_per_second, "/s"),
-        ("write p99 at 10,000 writes/s", figures.write_p99_us, "us"),
-        ("write p99 while a replica joins", figures.copying_write_p99_us, "us"),
-        ("replicated read", figures.read_ns, "ns"),
-        ("cache read", figures.cache_read_ns, "ns"),
-        ("memory overhead per entry", figures.entry_bytes, "bytes"),
-    ];
-    let title = format!("{entries} values of {value_bytes} bytes");
-    report::print(&title, &figures, machine, commit.as_deref());
-    Ok(())
+    summary::run(measure(options), options.output)
 }

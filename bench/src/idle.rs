@@ -8,7 +8,7 @@ use anyhow::bail;
 use serde::Serialize;
 
 use crate::fleet::Fleet;
-use crate::report::Machine;
+use crate::machine::Machine;
 use crate::task::{Event, Order, Role, System, Task, Wire};
 use crate::{machine, server, sys};
 

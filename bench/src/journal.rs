@@ -107,7 +107,7 @@ pub(crate) fn compare(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::histogram;
+    use crate::stats::histogram;
 
     fn entries(pairs: &[(u64, u64)]) -> Vec<Entry> {
         pairs.iter().map(|&(hash, at)| Entry { hash, at }).collect()

@@ -3,7 +3,18 @@
 use std::process::{Command, Stdio};
 use std::{env, fs, thread};
 
-use crate::report::Machine;
+use serde::Serialize;
+
+/// Where it was measured.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Machine {
+    /// The processor's name.
+    pub(crate) cpu: String,
+    /// Cores this process may use.
+    pub(crate) cores: usize,
+    /// The kernel's release.
+    pub(crate) kernel: String,
+}
 
 /// This machine.
 #[must_use]

@@ -24,7 +24,7 @@ use serde::Serialize;
 use weft_proto::rng::mix;
 
 use crate::task::Quantiles;
-use crate::{report, sys};
+use crate::{stats, sys};
 
 /// Hosts share the first three bytes of their addresses.
 const SUBNET: [u8; 3] = [10, 77, 1];
@@ -99,7 +99,7 @@ impl Network {
         }
         let built: Vec<(Host, File)> = (0..count).map(build_host).collect::<Result<_, _>>()?;
         let (hosts, links) = built.into_iter().unzip();
-        let late_ns = Arc::new(Mutex::new(report::histogram()));
+        let late_ns = Arc::new(Mutex::new(stats::histogram()));
         let stop = Arc::new(AtomicBool::new(false));
         let regions = Arc::new(Mutex::new(Regions { way, ..Regions::default() }));
         let (of, late) = (Arc::clone(&regions), Arc::clone(&late_ns));
@@ -135,7 +135,7 @@ impl Network {
         let mut late = self.late_ns.lock().unwrap_or_else(PoisonError::into_inner);
         let figures = Figures {
             delay_us: self.delay.as_secs_f64() * 1e6,
-            late_us: report::quantiles_us(&late),
+            late_us: stats::quantiles_us(&late),
         };
         late.reset();
         figures

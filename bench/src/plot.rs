@@ -3,9 +3,8 @@
 //! The x axis shows percentiles, stretched towards the tail (50 %, 90 %, 99 %, ...). The y axis
 //! shows latency on a logarithmic scale.
 
-use std::fmt::Write;
-
 use hdrhistogram::Histogram;
+use weft_plot::{Canvas, Layout};
 
 /// One system's line.
 pub(crate) struct Line {
@@ -23,12 +22,15 @@ pub(crate) struct Panel {
     pub(crate) lines: Vec<Line>,
 }
 
-const WIDTH: f64 = 720.0;
-const PANEL_HEIGHT: f64 = 320.0;
-const LEFT: f64 = 80.0;
-const RIGHT: f64 = 110.0;
-const TOP: f64 = 40.0;
-const BOTTOM: f64 = 40.0;
+const LAYOUT: Layout = Layout {
+    width: 720.0,
+    height: 320.0,
+    left: 80.0,
+    right: 610.0,
+    top: 40.0,
+    bottom: 280.0,
+    legend: 624.0,
+};
 /// Marks across; the last is where the plot ends: beyond it single records decide.
 const SHARES: [(f64, &str); 6] = [
     (0.0, "0 %"),
@@ -40,8 +42,6 @@ const SHARES: [(f64, &str); 6] = [
 ];
 /// Points per line: one for every two or three pixels.
 const POINTS: u32 = 200;
-/// Told apart by colour-blind readers too (Okabe and Ito's palette).
-const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7"];
 
 /// How far across a share of records is, in decades of what is left above it.
 fn across(share: f64) -> f64 {
@@ -51,19 +51,7 @@ fn across(share: f64) -> f64 {
 /// The whole picture.
 #[must_use]
 pub(crate) fn svg(panels: &[Panel]) -> String {
-    let height = PANEL_HEIGHT * panels.len().max(1) as f64;
-    let mut text = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
-         viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n"
-    );
-    for (index, panel) in panels.iter().enumerate() {
-        writeln!(text, "<g transform=\"translate(0 {})\">", PANEL_HEIGHT * index as f64).ok();
-        draw(&mut text, panel);
-        text.push_str("</g>\n");
-    }
-    text.push_str("</svg>\n");
-    text
+    LAYOUT.render(panels, draw)
 }
 
 /// Whole decades of microseconds that hold all lines.
@@ -83,50 +71,30 @@ fn decades(panel: &Panel) -> (i32, i32) {
     (low, high.max(low + 1))
 }
 
-fn draw(text: &mut String, panel: &Panel) {
+fn draw(canvas: &mut Canvas<'_>, panel: &Panel) {
+    let Layout { left, right, top, bottom, .. } = LAYOUT;
     let (low, high) = decades(panel);
     let span = f64::from(high - low);
     let end = across(SHARES[SHARES.len() - 1].0);
-    let x = |share: f64| LEFT + (WIDTH - LEFT - RIGHT) * across(share) / end;
-    let bottom = PANEL_HEIGHT - BOTTOM;
-    let y = |decade: f64| bottom - (bottom - TOP) * (decade - f64::from(low)) / span;
+    let x = |share: f64| left + (right - left) * across(share) / end;
+    let y = |decade: f64| bottom - (bottom - top) * (decade - f64::from(low)) / span;
 
-    writeln!(
-        text,
-        "<text x=\"{LEFT}\" y=\"24\" font-size=\"14\" font-weight=\"bold\">{}</text>",
-        escape(&panel.title)
-    )
-    .ok();
+    canvas.title(&panel.title);
     for (share, label) in SHARES {
-        let at = x(share);
-        writeln!(text, "<path d=\"M{at:.1} {TOP}V{bottom}\" stroke=\"#ddd\"/>").ok();
-        let under = bottom + 18.0;
-        writeln!(text, "<text x=\"{at:.1}\" y=\"{under}\" text-anchor=\"middle\">{label}</text>")
-            .ok();
+        canvas.x_grid(x(share));
+        canvas.x_label(x(share), label);
     }
     for decade in low..=high {
-        let at = y(f64::from(decade));
-        let end = WIDTH - RIGHT;
-        writeln!(text, "<path d=\"M{LEFT} {at:.1}H{end}\" stroke=\"#ddd\"/>").ok();
-        let (left, down, label) = (LEFT - 8.0, at + 4.0, micros(decade));
-        writeln!(text, "<text x=\"{left}\" y=\"{down:.1}\" text-anchor=\"end\">{label}</text>")
-            .ok();
+        canvas.y_tick(y(f64::from(decade)), &micros(decade));
     }
     for (index, line) in panel.lines.iter().enumerate() {
-        let colour = COLOURS[index % COLOURS.len()];
-        let mut path = String::new();
-        for point in 0..=POINTS {
+        let points = (0..=POINTS).map(|point| {
             let share = 1.0 - 10_f64.powf(-end * f64::from(point) / f64::from(POINTS));
             let nanos = line.latency_ns.value_at_quantile(share).max(1) as f64;
             let decade = (nanos / 1_000.0).log10().clamp(f64::from(low), f64::from(high));
-            let command = if point == 0 { 'M' } else { 'L' };
-            write!(path, "{command}{:.1} {:.1}", x(share), y(decade)).ok();
-        }
-        writeln!(text, "<path d=\"{path}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"2\"/>")
-            .ok();
-        let (right, down) = (WIDTH - RIGHT + 14.0, TOP + 14.0 + 20.0 * index as f64);
-        let name = escape(&line.name);
-        writeln!(text, "<text x=\"{right}\" y=\"{down}\" fill=\"{colour}\">{name}</text>").ok();
+            (x(share), y(decade))
+        });
+        canvas.series(index, &line.name, points);
     }
 }
 
@@ -141,33 +109,12 @@ fn micros(decade: i32) -> String {
     format!("{} {unit}", 10_f64.powi(power))
 }
 
-/// Text as XML wants it.
-pub(crate) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
-}
-
-/// Checks that every element is closed in order and no text has a bare angle bracket.
-#[cfg(test)]
-pub(crate) fn assert_well_formed(svg: &str) {
-    let mut open = Vec::new();
-    for piece in svg.split('<').skip(1) {
-        let (tag, text) = piece.split_once('>').expect("an element ends");
-        assert!(!text.contains('>'), "bare bracket in {text:?}");
-        assert_eq!(tag.matches('"').count() % 2, 0, "an open quote in {tag:?}");
-        if let Some(name) = tag.strip_prefix('/') {
-            assert_eq!(open.pop(), Some(name));
-        } else if !tag.ends_with('/') {
-            open.push(tag.split(' ').next().expect("a name"));
-        }
-    }
-    assert!(open.is_empty(), "not closed: {open:?}");
-    assert!(!svg.contains("NaN") && !svg.contains("inf"));
-}
-
 #[cfg(test)]
 mod tests {
+    use weft_plot::assert_well_formed;
+
     use super::*;
-    use crate::report::histogram;
+    use crate::stats::histogram;
 
     #[test]
     fn pictures_are_well_formed_whatever_is_in_them() {

@@ -12,8 +12,8 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use weft::{Mesh, Raw, Replicated};
 
+use crate::machine::Machine;
 use crate::progress::Progress;
-use crate::report::Machine;
 use crate::{Output, machine, sys};
 
 /// Options of the scaling benchmark.

@@ -20,7 +20,7 @@ use crate::plot::{self, Line, Panel};
 use crate::progress::Progress;
 use crate::report::{self, Compared, Figures, Report};
 use crate::task::System;
-use crate::{Output, machine, server};
+use crate::{Output, machine, server, stats};
 
 /// Records at full speed: enough that starting and stopping don't show.
 const RECORDS_DEFAULT: usize = 1_000_000;
@@ -176,7 +176,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
                     .with_context(|| format!("{} at {}", system.name(), title(rate)))?;
                 let rounds = rounds.entry(system).or_insert_with(|| Rounds {
                     figures: Vec::new(),
-                    latency_ns: report::histogram(),
+                    latency_ns: stats::histogram(),
                 });
                 rounds.figures.push(outcome.figures);
                 rounds.latency_ns.add(&outcome.latency_ns)?;

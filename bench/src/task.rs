@@ -3,6 +3,7 @@
 //! A child receives its [`Task`] as one JSON argument and [`Order`]s as lines on stdin. It reports
 //! [`Event`]s as JSON lines on stdout, and exits immediately when stdin closes.
 
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -215,6 +216,13 @@ pub(crate) struct Quantiles {
     pub p50: f64,
     /// 99 in 100 are below.
     pub p99: f64,
+}
+
+/// Tells the coordinator. A coordinator that is gone needs no telling.
+pub(crate) fn say(event: &Event) {
+    let mut line = serde_json::to_string(event).expect("invariant: events are plain data");
+    line.push('\n');
+    io::stdout().lock().write_all(line.as_bytes()).ok();
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use tokio::runtime::Builder;
 use weft::{Cache, EntryOptions, Mesh, PublishError};
 
 use super::hash::CLUSTER;
-use super::speed::{Effort, median};
+use super::speed::Effort;
+use crate::stats::median;
 use crate::sys;
 
 /// Caches of one round, as a process with a namespace for each of its tables has.
@@ -69,7 +70,7 @@ pub(crate) fn measure(effort: &Effort, step: &dyn Fn(&str)) -> anyhow::Result<Ow
             costs.push(time(1, |_| way(&million)));
         }
     }
-    let middle = |costs: &[f64]| median(costs).context("no rounds were measured");
+    let middle = |costs: &[f64]| median(costs.iter().copied()).context("no rounds were measured");
     let [tag, prefix, pattern] = &millions;
     Ok(OwnCosts {
         cache_us: middle(&caches)?,

@@ -2,26 +2,24 @@
 //!
 //! Weft is drawn in blue and upper bounds in grey.
 
-use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
+use weft_plot::{COLOURS, Svg};
 
 use super::contender::WEFT;
 use super::hits;
 use super::part::Part;
 use super::results::{Results, RowKind};
-use crate::plot::escape;
 
 const WIDTH: f64 = 720.0;
 const LEFT: f64 = 150.0;
 const RIGHT: f64 = 90.0;
 const TOP: f64 = 44.0;
 const ROW: f64 = 22.0;
-const BAR: f64 = 14.0;
-const OURS: &str = "#0072b2";
-const THEIRS: &str = "#d55e00";
+const OURS: &str = COLOURS[0];
+const THEIRS: &str = COLOURS[1];
 const BOUND: &str = "#999999";
 
 /// One bar.
@@ -104,34 +102,21 @@ fn bars(title: &str, mut rows: Vec<Bar>) -> String {
     rows.sort_by(|a, b| b.value.total_cmp(&a.value));
     let longest = rows.first().map_or(0.0, |bar| bar.value).max(f64::MIN_POSITIVE);
     let height = TOP + ROW * rows.len() as f64 + 12.0;
-    let mut text = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
-         viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
-         <text x=\"12\" y=\"24\" font-size=\"14\" font-weight=\"bold\">{}</text>\n",
-        escape(title)
-    );
+    let mut svg = Svg::new(WIDTH, height);
+    svg.title(12.0, title);
     for (index, bar) in rows.iter().enumerate() {
         let top = TOP + ROW * index as f64;
         let length = ((WIDTH - LEFT - RIGHT) * bar.value / longest).max(0.0);
-        let (name_at, base, end) = (LEFT - 8.0, top + 12.0, LEFT + length + 6.0);
-        let (name, colour, value) = (escape(&bar.name), bar.colour, bar.value);
-        writeln!(
-            text,
-            "<text x=\"{name_at}\" y=\"{base}\" text-anchor=\"end\">{name}</text>\
-             <rect x=\"{LEFT}\" y=\"{top}\" width=\"{length:.1}\" height=\"{BAR}\" fill=\"{colour}\"/>\
-             <text x=\"{end:.1}\" y=\"{base}\">{value:.1}</text>"
-        )
-        .ok();
+        svg.bar((LEFT, top), length, bar.colour, &bar.name, bar.value);
     }
-    text.push_str("</svg>\n");
-    text
+    svg.finish()
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_plot::assert_well_formed;
+
     use super::*;
-    use crate::plot::assert_well_formed;
 
     #[test]
     fn bars_are_well_formed_whatever_is_in_them() {

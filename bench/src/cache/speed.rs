@@ -15,6 +15,7 @@ use super::part::Part;
 use super::results::Row;
 use super::slice::{Plan, Slice, Work};
 use super::work::Sequence;
+use crate::stats::median;
 use crate::sys;
 
 /// Entries beside the hot one.
@@ -230,10 +231,13 @@ impl<K: Key, V: Value> Subject<K, V> {
 
     fn row(self, stage: &Stage<'_, K, V>) -> Row {
         let evicts = matches!(stage.part, Part::Mixed95 | Part::Mixed80 | Part::Storm);
-        let nanos = |values: &[f64]| median(values).map(|nanos| nanos as u64);
+        let nanos = |values: &[f64]| median(values.iter().copied()).map(|nanos| nanos as u64);
         let medians = |by_threads: &BTreeMap<usize, Vec<f64>>| {
             let each = by_threads.iter();
-            each.filter_map(|(threads, all)| Some((threads.to_string(), median(all)?))).collect()
+            each.filter_map(|(threads, all)| {
+                Some((threads.to_string(), median(all.iter().copied())?))
+            })
+            .collect()
         };
         Row {
             kind: self.kind.into(),
@@ -245,22 +249,9 @@ impl<K: Key, V: Value> Subject<K, V> {
             hit_ratio: (evicts && self.reads > 0).then(|| self.hits as f64 / self.reads as f64),
             resident: (self.name != "driver").then(|| self.cache.resident(&stage.material.keys)),
             capacity: stage.capacity,
-            removes_mops: median(&self.removes),
-            calm_mops: median(&self.calm),
+            removes_mops: median(self.removes),
+            calm_mops: median(self.calm),
         }
-    }
-}
-
-/// The middle one; of an even number the mean of the two in the middle.
-#[must_use]
-pub(crate) fn median(values: &[f64]) -> Option<f64> {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let middle = sorted.len() / 2;
-    match sorted.len() {
-        0 => None,
-        count if count % 2 == 1 => Some(sorted[middle]),
-        _ => Some(f64::midpoint(sorted[middle - 1], sorted[middle])),
     }
 }
 
@@ -292,12 +283,5 @@ mod tests {
                 assert_eq!(row.removes_mops.is_some(), part == Part::Storm);
             }
         }
-    }
-
-    #[test]
-    fn medians_are_in_the_middle() {
-        assert_eq!(median(&[]), None);
-        assert_eq!(median(&[3.0, 1.0, 2.0]), Some(2.0));
-        assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), Some(2.5));
     }
 }

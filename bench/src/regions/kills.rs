@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use weft::{Cache, Gateway, Mesh};
 
 use super::{ANY_PORT, GATEWAYS, PATIENCE, SETTLES, join, link_key};
-use crate::report;
+use crate::stats;
 
 /// What makes this program a gateway.
 pub(crate) const CHILD_COMMAND: &str = "gateway-child";
@@ -200,5 +200,5 @@ pub(super) async fn measure(victim: Victim, trials: u32) -> anyhow::Result<Gaps>
         flushes += u32::from(is_flushed);
     }
     let worst_ms = gaps.iter().copied().fold(0.0, f64::max);
-    Ok(Gaps { median_ms: report::median(gaps), worst_ms, flushes })
+    Ok(Gaps { median_ms: stats::median(gaps).unwrap_or_default(), worst_ms, flushes })
 }

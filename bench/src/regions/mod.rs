@@ -21,8 +21,7 @@ use weft::{Gateway, Key, Mesh, Raw, Replicated, Stage};
 
 use self::kills::{Gaps, Victim};
 use crate::Output;
-use crate::machine;
-use crate::report::{self, Machine};
+use crate::summary::{self, Summary};
 
 /// Options of the regions benchmark.
 #[derive(Debug, Parser)]
@@ -67,8 +66,35 @@ struct Figures {
     hub_killed: Gaps,
     /// Values of 100 bytes a second that a region copied which had none.
     copied_per_second: f64,
-    machine: Machine,
-    commit: Option<String>,
+}
+
+impl Summary for Figures {
+    fn title(&self) -> String {
+        format!("{} records and values, two regions of {PEERS} peers", self.entries)
+    }
+
+    fn rows(&self) -> Vec<(&'static str, f64, &'static str)> {
+        let Self { importing_killed: importing, serving_killed: serving, hub_killed: hub, .. } =
+            self;
+        vec![
+            ("catch-up rate after a pause", self.caught_up_per_second, "/s"),
+            ("acknowledged write p99", self.write_p99_us, "us"),
+            ("acknowledged write p99 during catch-up", self.catching_up_write_p99_us, "us"),
+            ("remote region's horizon lag p99", self.horizon_p99_ms, "ms"),
+            ("importing gateway killed: median outage", importing.median_ms, "ms"),
+            ("  longest outage", importing.worst_ms, "ms"),
+            ("exporting gateway killed: median outage", serving.median_ms, "ms"),
+            ("  longest outage", serving.worst_ms, "ms"),
+            ("hub killed: median outage", hub.median_ms, "ms"),
+            ("  longest outage", hub.worst_ms, "ms"),
+            (
+                "failovers that caused a flush",
+                f64::from(importing.flushes + serving.flushes + hub.flushes),
+                "",
+            ),
+            ("values copied into a region", self.copied_per_second, "/s"),
+        ]
+    }
 }
 
 fn link_key() -> Key {
@@ -245,8 +271,6 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         serving_killed,
         hub_killed,
         copied_per_second,
-        machine: machine::describe(),
-        commit: machine::commit(),
     })
 }
 
@@ -255,35 +279,5 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
 /// # Errors
 /// When a peer can't start, or something does not arrive.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let figures = runtime.block_on(measure(options))?;
-    runtime.shutdown_timeout(Duration::from_secs(1));
-    if options.output == Output::Json {
-        println!("{}", serde_json::to_string(&figures)?);
-        return Ok(());
-    }
-    let Figures { entries, machine, commit, .. } = &figures;
-    let Figures { importing_killed: importing, serving_killed: serving, hub_killed: hub, .. } =
-        &figures;
-    let figures = [
-        ("catch-up rate after a pause", figures.caught_up_per_second, "/s"),
-        ("acknowledged write p99", figures.write_p99_us, "us"),
-        ("acknowledged write p99 during catch-up", figures.catching_up_write_p99_us, "us"),
-        ("remote region's horizon lag p99", figures.horizon_p99_ms, "ms"),
-        ("importing gateway killed: median outage", importing.median_ms, "ms"),
-        ("  longest outage", importing.worst_ms, "ms"),
-        ("exporting gateway killed: median outage", serving.median_ms, "ms"),
-        ("  longest outage", serving.worst_ms, "ms"),
-        ("hub killed: median outage", hub.median_ms, "ms"),
-        ("  longest outage", hub.worst_ms, "ms"),
-        (
-            "failovers that caused a flush",
-            f64::from(importing.flushes + serving.flushes + hub.flushes),
-            "",
-        ),
-        ("values copied into a region", figures.copied_per_second, "/s"),
-    ];
-    let title = format!("{entries} records and values, two regions of {PEERS} peers");
-    report::print(&title, &figures, machine, commit.as_deref());
-    Ok(())
+    summary::run(measure(options), options.output)
 }

@@ -6,75 +6,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use crate::floor::Floor;
+use crate::machine::Machine;
 use crate::network;
+use crate::stats::{Latency, NANOS_PER_MICRO, median, real, rounded};
 use crate::task::{Quantiles, Wire};
-
-/// Digits kept of each latency: errors below 0.1 %.
-const PRECISION_DIGITS: u8 = 3;
-/// An hour: no run lasts as long.
-const LONGEST_NANOS: u64 = 3_600 * 1_000_000_000;
-const NANOS_PER_MICRO: f64 = 1_000.0;
-
-/// An empty histogram for nanoseconds; what is longer than an hour counts as an hour.
-///
-/// # Panics
-/// Never: the bounds are ones that the library has.
-#[must_use]
-pub(crate) fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LONGEST_NANOS, PRECISION_DIGITS)
-        .expect("invariant: valid bounds and precision")
-}
-
-/// A double with `digits` after the point: measurements have no more that mean anything.
-fn rounded(value: f64, digits: i32) -> f64 {
-    let scale = 10_f64.powi(digits);
-    (value * scale).round() / scale
-}
-
-/// A count as a double; exact up to 2^53.
-const fn real(count: u64) -> f64 {
-    count as f64
-}
-
-fn quantile(histogram: &Histogram<u64>, quantile: f64, unit: f64) -> f64 {
-    rounded(real(histogram.value_at_quantile(quantile)) / unit, 2)
-}
-
-/// Two points of a distribution, in units of `unit`.
-#[must_use]
-pub(crate) fn quantiles(histogram: &Histogram<u64>, unit: f64) -> Quantiles {
-    Quantiles { p50: quantile(histogram, 0.5, unit), p99: quantile(histogram, 0.99, unit) }
-}
-
-/// [`quantiles`] of nanoseconds in microseconds.
-#[must_use]
-pub(crate) fn quantiles_us(histogram: &Histogram<u64>) -> Quantiles {
-    quantiles(histogram, NANOS_PER_MICRO)
-}
-
-/// A latency distribution in microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Latency {
-    /// Half are below.
-    pub p50: f64,
-    /// 99 in 100 are below.
-    pub p99: f64,
-    /// 999 in 1,000 are below.
-    pub p999: f64,
-    /// The longest.
-    pub(crate) max: f64,
-}
-
-/// The distribution in a histogram of nanoseconds.
-#[must_use]
-pub(crate) fn latency(histogram: &Histogram<u64>) -> Latency {
-    let at = |share| quantile(histogram, share, NANOS_PER_MICRO);
-    Latency { p50: at(0.5), p99: at(0.99), p999: at(0.999), max: at(1.0) }
-}
 
 /// Bytes by records.
 #[must_use]
@@ -169,11 +107,8 @@ impl Figures {
     /// The median of each measurement and the sum of each fault.
     #[must_use]
     pub(crate) fn median(rounds: &[Self]) -> Option<Self> {
-        let of = |value: fn(&Self) -> f64| median(rounds.iter().map(value).collect());
-        let some = |value: fn(&Self) -> Option<f64>| {
-            let values: Vec<f64> = rounds.iter().filter_map(value).collect();
-            (!values.is_empty()).then(|| median(values))
-        };
+        let some = |value: fn(&Self) -> Option<f64>| median(rounds.iter().filter_map(value));
+        let of = |value: fn(&Self) -> f64| median(rounds.iter().map(value)).unwrap_or_default();
         let sum = |value: fn(&Self) -> u64| rounds.iter().map(value).sum();
         let first = rounds.first()?;
         Some(Self {
@@ -214,40 +149,12 @@ impl Figures {
     }
 }
 
-/// Prints figures for people, each with what it is of and its unit.
-pub(crate) fn print(
-    title: &str,
-    figures: &[(&str, f64, &str)],
-    machine: &Machine,
-    commit: Option<&str>,
-) {
-    println!("{title}");
-    for (what, figure, unit) in figures {
-        println!("{what:<42} {figure:>12.0} {unit}");
-    }
-    let Machine { cores, cpu, kernel } = machine;
-    let commit = commit.unwrap_or("unknown");
-    println!("{cores} cores, {cpu}, Linux {kernel}, commit {commit}");
-}
-
-/// The middle value, or the mean of the two in the middle; 0 of none.
-#[must_use]
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_unstable_by(f64::total_cmp);
-    match (values.len() / 2, values.len() % 2) {
-        (0, 0) => 0.0,
-        (middle, 0) => f64::midpoint(values[middle - 1], values[middle]),
-        (middle, _) => values[middle],
-    }
-}
-
 /// The median of one system's records a second by another's, round by round.
 #[must_use]
 pub(crate) fn share(of: &[Figures], by: &[Figures]) -> Option<f64> {
     let pairs = of.iter().zip(by).filter(|(_, by)| by.records_per_second > 0.0);
-    let shares: Vec<f64> =
-        pairs.map(|(of, by)| of.records_per_second / by.records_per_second).collect();
-    (!shares.is_empty()).then(|| rounded(median(shares), 4))
+    let shares = pairs.map(|(of, by)| of.records_per_second / by.records_per_second);
+    Some(rounded(median(shares)?, 4))
 }
 
 /// How long it takes until all have confirmed a record, by how long it takes until one has applied it,
@@ -258,8 +165,7 @@ pub(crate) fn acked_share(of: &[Figures], by: &[Figures]) -> Option<f64> {
     let share = |(of, by): (&Figures, &Figures)| {
         Some(of.publish_ns?.p50 / NANOS_PER_MICRO / by.latency_us.p50)
     };
-    let shares: Vec<f64> = pairs.filter_map(share).collect();
-    (!shares.is_empty()).then(|| rounded(median(shares), 2))
+    Some(rounded(median(pairs.filter_map(share))?, 2))
 }
 
 /// A compared system: measured, or why not.
@@ -273,17 +179,6 @@ pub(crate) enum Compared {
         /// Why.
         skipped: String,
     },
-}
-
-/// Where it was measured.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Machine {
-    /// The processor's name.
-    pub(crate) cpu: String,
-    /// Cores this process may use.
-    pub(crate) cores: usize,
-    /// The kernel's release.
-    pub(crate) kernel: String,
 }
 
 /// All about one rate: one JSON object.

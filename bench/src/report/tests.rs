@@ -147,7 +147,7 @@ fn measurements_are_medians_and_faults_are_sums() {
     assert_eq!((median.lost, median.duplicates), (3, 2));
     assert!(!median.is_whole());
     assert_eq!(Figures::median(&[]), None);
-    assert!((super::median(vec![1.0, 9.0, 3.0, 4.0]) - 3.5).abs() < f64::EPSILON);
+    assert_eq!(super::median([1.0, 9.0, 3.0, 4.0]), Some(3.5));
 }
 
 #[test]

@@ -12,10 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-use crate::child;
 use crate::journal::Entry;
 use crate::keys::Key;
-use crate::task::{Event, System, Task, Wire};
+use crate::task::{self, Event, System, Task, Wire};
 
 pub(crate) use weft::App;
 
@@ -100,7 +99,7 @@ impl Applied {
         self.entries.extend(hashes.iter().map(|&hash| Entry { hash, at }));
         if !self.told && self.entries.len() >= self.expected {
             self.told = true;
-            child::say(&Event::Complete);
+            task::say(&Event::Complete);
         }
     }
 

@@ -13,7 +13,7 @@ use super::hits::{self, Replayed};
 use super::own::OwnCosts;
 use super::part::Part;
 use super::targets::Target;
-use crate::report::Machine;
+use crate::machine::Machine;
 
 /// What a contender is, for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
