@@ -3,22 +3,21 @@
 //! Results go to stdout as a table or JSON, and progress goes to stderr. Exit codes: 0 success, 1
 //! records were lost, 2 invalid arguments, 4 the benchmark failed to run, 130 interrupted.
 
+mod baseline;
 mod cache;
+mod chart;
 mod child;
 mod cluster;
 mod fleet;
-mod floor;
-mod held;
 mod idle;
 mod journal;
 mod keys;
 mod machine;
 mod network;
 mod pacer;
-mod plot;
 mod progress;
 mod regions;
-mod replicas;
+mod replicated;
 mod report;
 mod scaling;
 mod server;
@@ -65,7 +64,7 @@ enum Command {
     Cache(cache::Options),
     /// Measure writes, initial synchronisation and reads of a replicated namespace.
     #[command(alias = "held")]
-    Replicated(held::Options),
+    Replicated(replicated::Options),
     /// Measure catch-up, gateway failover and replication between two regions.
     Regions(regions::Options),
     /// Measure how the cost of an operation changes when unrelated data grows tenfold.
@@ -84,9 +83,9 @@ enum Command {
     },
     #[command(name = fleet::CHILD_COMMAND, hide = true)]
     Child { task: String },
-    #[command(name = floor::CHILD_COMMAND, hide = true)]
+    #[command(name = baseline::CHILD_COMMAND, hide = true)]
     FloorChild { mode: String, ip: Ipv4Addr },
-    #[command(name = regions::kills::CHILD_COMMAND, hide = true)]
+    #[command(name = regions::failover::CHILD_COMMAND, hide = true)]
     GatewayChild { task: String },
 }
 
@@ -122,8 +121,8 @@ fn run(command: Command) -> anyhow::Result<bool> {
             child::run(&serde_json::from_str::<Task>(&task)?).ok();
             Ok(true)
         }
-        Command::FloorChild { mode, ip } => floor::child(&mode, ip).map(|()| true),
-        Command::GatewayChild { task } => regions::kills::child(&task).map(|()| true),
+        Command::FloorChild { mode, ip } => baseline::child(&mode, ip).map(|()| true),
+        Command::GatewayChild { task } => regions::failover::child(&task).map(|()| true),
         Command::Cache(options) => {
             sys::catch_interrupts();
             cache::run(&options)
@@ -132,7 +131,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
             sys::catch_interrupts();
             suite::run(&options)
         }
-        Command::Replicated(options) => held::run(&options).map(|()| true),
+        Command::Replicated(options) => replicated::run(&options).map(|()| true),
         Command::Regions(options) => regions::run(&options).map(|()| true),
         Command::Scaling(options) => scaling::run(&options).map(|()| true),
         Command::Idle { peers, seconds, output } => {

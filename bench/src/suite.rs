@@ -13,10 +13,10 @@ use clap::ValueEnum as _;
 use clap::builder::ArgPredicate;
 use hdrhistogram::Histogram;
 
+use crate::baseline::{self, Floor};
+use crate::chart::{self, Line, Panel};
 use crate::cluster::{self, RunSpec};
-use crate::floor::{self, Floor};
 use crate::network::{Network, Way};
-use crate::plot::{self, Line, Panel};
 use crate::progress::Progress;
 use crate::report::{self, Compared, Figures, Report};
 use crate::task::System;
@@ -169,7 +169,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
             let step = |what: &str| format!("{} round {round}: {what}", title(rate));
             progress.step(&step("floor"));
             let receivers = spec.peers - spec.publishers;
-            floors.push(floor::measure(receivers, FLOOR_TIME, network.as_ref())?);
+            floors.push(baseline::measure(receivers, FLOOR_TIME, network.as_ref())?);
             for &system in systems.iter().filter(|system| !skipped.contains_key(system)) {
                 progress.step(&step(system.name()));
                 let outcome = cluster::run(&spec, system, directory.path(), network.as_ref())
@@ -193,7 +193,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
         panels.push(panel(rate, rounds));
     }
     if let Some(path) = &options.plot {
-        fs::write(path, plot::svg(&panels))
+        fs::write(path, chart::svg(&panels))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(whole)

@@ -2,8 +2,8 @@
 //!
 //! Results go to stdout; progress and diagnostics go to stderr.
 
+mod chart;
 mod output;
-mod picture;
 mod plants;
 mod regions;
 mod scale;

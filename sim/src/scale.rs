@@ -15,8 +15,8 @@ use serde::Serialize;
 use weft::sim::scale::{self, Idle, Kinds, Loaded};
 use weft_proto::event::Purpose;
 
+use crate::chart::{Line, Panel, svg};
 use crate::output::{self, BROKEN, Format};
-use crate::picture::{Line, Panel, svg};
 
 /// The least share that has to be reached at first try, and the most packets that may cost for each
 /// peer and batch.

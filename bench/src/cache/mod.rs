@@ -2,30 +2,30 @@
 //! process.
 //!
 //! Results go to stdout as tables or one JSON object, and progress goes to stderr. SVG charts are
-//! optional. Start with [`work`] and [`kinds`] (workloads), [`contender`] (caches) and
-//! [`mod@slice`] (benchmark loops), then [`speed`], [`bytes`] and [`hits`] (measurements), and
+//! optional. Start with [`workload`] and [`types`] (workloads), [`contender`] (caches) and
+//! [`mod@slice`] (benchmark loops), then [`speed`], [`memory`] and [`hit_ratio`] (measurements), and
 //! [`results`] and [`targets`] (reporting).
 //!
 //! Contenders are interleaved within each round, and results are medians over rounds. Resident
 //! entries are counted, not assumed. No measurement is repeated or discarded because of its result.
 
-mod bytes;
+mod allocator;
+mod background;
+mod chart;
 mod contender;
-mod count;
 mod hash;
-mod hits;
-mod kinds;
-mod others;
-mod own;
-mod part;
-mod picture;
+mod hit_ratio;
+mod memory;
 mod policy;
 mod results;
+mod scenario;
 mod slice;
 mod speed;
 mod targets;
 mod trace;
-mod work;
+mod types;
+mod weft_ops;
+mod workload;
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -34,14 +34,14 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use self::others::Others;
-use self::part::Part;
+use self::background::Others;
 use self::results::{Results, Setting};
+use self::scenario::Part;
 use self::speed::{Effort, Material};
 use crate::progress::Progress;
 use crate::{Output, machine};
 
-pub(crate) use self::count::Counting;
+pub(crate) use self::allocator::Counting;
 
 /// An odd number, so that the median is a round that happened.
 const ROUNDS_DEFAULT: u16 = 5;
@@ -165,7 +165,7 @@ impl Options {
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     // Before anything is measured: a wrong folder should not cost the run.
     if let Some(folder) = &options.plot {
-        picture::prepare(folder)?;
+        chart::prepare(folder)?;
     }
     let traces = traces(options)?;
     let results = measure(options, &traces)?;
@@ -174,7 +174,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
         Output::Json => println!("{}", results.json()?),
     }
     if let Some(folder) = &options.plot {
-        picture::write(&results, folder)?;
+        chart::write(&results, folder)?;
     }
     Ok(true)
 }
@@ -205,12 +205,12 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
     if options.runs(Part::BytesPerEntry) {
         let progress = RefCell::new(Progress::new(10));
         let step = |what: &str| progress.borrow_mut().step(&format!("bytes_per_entry {what}"));
-        results.bytes = bytes::measure(options.seed, options.keys(), &step)?;
+        results.bytes = memory::measure(options.seed, options.keys(), &step)?;
     }
     if options.runs(Part::OwnCosts) {
         let progress = RefCell::new(Progress::new(4 * effort.rounds));
         let step = |what: &str| progress.borrow_mut().step(&format!("own_costs {what}"));
-        results.own = Some(own::measure(&effort, &step)?);
+        results.own = Some(weft_ops::measure(&effort, &step)?);
     }
     speed_parts(options, &effort, &mut results)?;
     if options.runs(Part::HitRatio) {
@@ -229,8 +229,8 @@ fn setting(options: &Options, effort: &Effort) -> Setting {
         rounds: effort.rounds,
         slice_ms: u64::try_from(effort.slice.as_millis()).unwrap_or(u64::MAX),
         keys: options.keys(),
-        key_bytes: kinds::TEXT_BYTES,
-        value_bytes: kinds::BLOCK_BYTES,
+        key_bytes: types::TEXT_BYTES,
+        value_bytes: types::BLOCK_BYTES,
         timer_ns: slice::timer_nanos(),
         others_cpu_share: None,
         contenders: contender::legend().into_iter().collect(),
@@ -250,15 +250,15 @@ fn speed_parts(options: &Options, effort: &Effort, results: &mut Results) -> any
     }
     let progress = RefCell::new(Progress::new(parts * contenders * (effort.rounds + 1)));
     let step = |what: &str| progress.borrow_mut().step(what);
-    let values = work::blocks(options.keys());
+    let values = workload::blocks(options.keys());
     let mut material = Material { keys: Vec::new(), values };
     if !text.is_empty() {
-        material.keys = work::text_keys(options.seed, options.keys());
+        material.keys = workload::text_keys(options.seed, options.keys());
     }
     for part in text {
         results.speed.push((part, speed::measure(part, &material, effort, &step)?));
     }
-    let keys = work::number_keys(options.seed, options.keys());
+    let keys = workload::number_keys(options.seed, options.keys());
     let material = Material { keys, values: material.values };
     for part in numbers {
         results.speed.push((part, speed::measure(part, &material, effort, &step)?));
@@ -266,7 +266,10 @@ fn speed_parts(options: &Options, effort: &Effort, results: &mut Results) -> any
     Ok(())
 }
 
-fn hit_ratios(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Vec<hits::Replayed>> {
+fn hit_ratios(
+    options: &Options,
+    traces: &[trace::Trace],
+) -> anyhow::Result<Vec<hit_ratio::Replayed>> {
     let rows = contender::legend().len() - 1;
     let progress = Mutex::new(Progress::new(traces.len() * options.sizes.len() * rows));
     let step = |what: &str| {
@@ -274,5 +277,5 @@ fn hit_ratios(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Vec<
             progress.step(&format!("hit_ratio {what}"));
         }
     };
-    hits::measure(traces, &options.sizes, &step)
+    hit_ratio::measure(traces, &options.sizes, &step)
 }

@@ -15,8 +15,8 @@ use crossbeam::utils::CachePadded;
 use hdrhistogram::Histogram;
 
 use super::contender::Contender;
-use super::kinds::{Key, Value};
-use super::work::{Sequence, WRITE_MARK};
+use super::types::{Key, Value};
+use super::workload::{Sequence, WRITE_MARK};
 use crate::sys;
 
 /// Operations between two looks at the stop mark: some microseconds.

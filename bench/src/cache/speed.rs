@@ -10,11 +10,11 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::contender::{self, Capacity, Driven, Entrant, Kind};
-use super::kinds::{Key, Value};
-use super::part::Part;
 use super::results::Row;
+use super::scenario::Part;
 use super::slice::{Plan, Slice, Work};
-use super::work::Sequence;
+use super::types::{Key, Value};
+use super::workload::Sequence;
 use crate::stats::median;
 use crate::sys;
 
@@ -149,7 +149,7 @@ fn prepare<K: Key, V: Value>(
     if stage.filled == 0 {
         // Until what is there no longer depends on having begun empty.
         let warm = (0..stage.sequence.len() / 2).map(|step| stage.sequence.at(step));
-        for index in warm.map(|drawn| (drawn & !super::work::WRITE_MARK) as usize) {
+        for index in warm.map(|drawn| (drawn & !super::workload::WRITE_MARK) as usize) {
             if cache.borrow(&keys[index]).is_none() {
                 cache.fill(&keys[index], &values[index]);
             }
@@ -258,12 +258,12 @@ impl<K: Key, V: Value> Subject<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::work;
+    use crate::cache::workload;
 
     #[test]
     fn every_part_measures_every_contender_that_takes_part() {
-        let keys = work::text_keys(1, 2_000);
-        let material = Material { values: work::blocks(keys.len()), keys };
+        let keys = workload::text_keys(1, 2_000);
+        let material = Material { values: workload::blocks(keys.len()), keys };
         let effort =
             Effort { rounds: 1, slice: Duration::from_millis(2), threads: vec![1, 2], seed: 1 };
         for part in [

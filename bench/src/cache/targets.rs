@@ -6,16 +6,17 @@
 use serde::Serialize;
 
 use super::contender::{PLAIN, WEFT, WITH_MAX_STALENESS, WITH_TTL};
-use super::hits::{self, Replayed};
-use super::part::Part;
+use super::hit_ratio::{self, Replayed};
 use super::results::{Results, Row, RowKind};
+use super::scenario::Part;
 
 /// Points that a hit ratio may be below moka's.
 const BELOW_MOKA_MAX: f64 = 0.003;
 /// Points that a trace's ratio may be below the best policy's.
 const BELOW_BEST_MAX: f64 = 0.03;
 /// Policies that hit ratios are compared with.
-const POLICIES: [&str; 5] = ["moka", "quick_cache", "foyer-s3fifo", hits::S3FIFO, hits::SIEVE];
+const POLICIES: [&str; 5] =
+    ["moka", "quick_cache", "foyer-s3fifo", hit_ratio::S3FIFO, hit_ratio::SIEVE];
 /// Nanoseconds within which 99.9 % of a storm's reads shall end.
 const STORM_P999_NS_MAX: f64 = 2_000.0;
 /// Nanoseconds that a check of the expiry may add to a hit: a look at the coarse clock.
@@ -226,7 +227,7 @@ fn hit_ratios(replayed: &[Replayed]) -> Vec<Target> {
     percents.dedup();
     let mut targets = Vec::new();
     for percent in percents {
-        let mean = hits::mean(replayed, percent);
+        let mean = hit_ratio::mean(replayed, percent);
         let Some(own) = mean.get(WEFT) else { continue };
         for (policy, theirs) in POLICIES.iter().filter_map(|name| Some((name, mean.get(*name)?))) {
             let what = format!("hit_ratio at {percent} %, mean of traces: weft - {policy}");

@@ -5,7 +5,7 @@
 //! region has two gateways and two other peers. They are threads of this process on loopback,
 //! except that gateways to be killed are separate processes.
 
-pub(crate) mod kills;
+pub(crate) mod failover;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 use weft::{Gateway, Key, Mesh, Raw, Replicated, Stage};
 
-use self::kills::{Gaps, Victim};
+use self::failover::{Gaps, Victim};
 use crate::Output;
 use crate::summary::{self, Summary};
 
@@ -257,7 +257,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
 
     // Side by side: they wait for most of their time.
     let [importing, serving, hub] = [Victim::Importing, Victim::Serving, Victim::Hub]
-        .map(|victim| tokio::spawn(kills::measure(victim, options.takeovers)));
+        .map(|victim| tokio::spawn(failover::measure(victim, options.takeovers)));
     let (importing_killed, serving_killed) = (importing.await??, serving.await??);
     let hub_killed = hub.await??;
     let copied_per_second = copy_rate(&eu, &mut us, entries).await?;

@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use crate::floor::Floor;
+use crate::baseline::Floor;
 use crate::machine::Machine;
 use crate::network;
 use crate::stats::{Latency, NANOS_PER_MICRO, median, real, rounded};

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::super::hash::SameHash;
-use super::super::kinds::{Key, Value};
+use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
 /// papaya, presized: it would otherwise be measured while it grows.

@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use scc::hash_index::Entry as Slot;
 
 use super::super::hash::SameHash;
-use super::super::kinds::{Key, Value};
+use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
 /// Queues of keys, each with a lock, and as many parts of the capacity.

@@ -6,11 +6,11 @@
 
 mod bounds;
 mod candidate;
-mod ours;
-mod peers;
+mod third_party;
+mod weft_adapter;
 
-use super::kinds::{Key, Value};
 use super::slice::{Plan, Slice, Storm};
+use super::types::{Key, Value};
 
 /// A cache of keys `K` and values `V`.
 pub(crate) trait Contender<K: Key, V: Value>: Sync {
@@ -127,13 +127,13 @@ pub(crate) fn all<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
     use Kind::{Candidate, Map, Ours, Peer, ReadOnly};
     let row = |name, kind, make| Entrant { name, kind, make };
     vec![
-        row(WEFT, Ours, ours::weft as Make<K, V>),
-        row("moka", Peer, peers::moka),
-        row("quick_cache", Peer, peers::quick_cache),
-        row("scc::HashCache", Peer, peers::hash_cache),
-        row("TinyUFO", Peer, peers::tinyufo),
-        row("foyer-s3fifo", Peer, peers::foyer_s3fifo),
-        row("foyer-wtinylfu", Peer, peers::foyer_wtinylfu),
+        row(WEFT, Ours, weft_adapter::weft as Make<K, V>),
+        row("moka", Peer, third_party::moka),
+        row("quick_cache", Peer, third_party::quick_cache),
+        row("scc::HashCache", Peer, third_party::hash_cache),
+        row("TinyUFO", Peer, third_party::tinyufo),
+        row("foyer-s3fifo", Peer, third_party::foyer_s3fifo),
+        row("foyer-wtinylfu", Peer, third_party::foyer_wtinylfu),
         row("HashIndex+entries", Candidate, candidate::hash_index),
         row("papaya", Map, bounds::papaya),
         row("scc::HashIndex", Map, bounds::hash_index),
@@ -147,10 +147,10 @@ pub(crate) fn all<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
 pub(crate) fn forms<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
     let row = |name, make| Entrant { name, kind: Kind::Ours, make };
     vec![
-        row(WEFT, ours::weft as Make<K, V>),
-        row(WITH_TTL, ours::with_ttl),
-        row(WITH_IDLE, ours::with_idle),
-        row(WITH_MAX_STALENESS, ours::with_max_staleness),
+        row(WEFT, weft_adapter::weft as Make<K, V>),
+        row(WITH_TTL, weft_adapter::with_ttl),
+        row(WITH_IDLE, weft_adapter::with_idle),
+        row(WITH_MAX_STALENESS, weft_adapter::with_max_staleness),
     ]
 }
 

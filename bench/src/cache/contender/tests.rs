@@ -1,7 +1,7 @@
 //! Checks that every contender has the semantics that the workloads rely on.
 
 use super::*;
-use crate::cache::work;
+use crate::cache::workload;
 
 type Made<K, V> = (Entrant<K, V>, Box<dyn Driven<K, V>>);
 
@@ -15,7 +15,7 @@ fn made<K: Key, V: Value>(entries: usize) -> Vec<Made<K, V>> {
 
 #[test]
 fn what_is_stored_is_read_until_it_is_removed() {
-    let (keys, values) = (work::text_keys(1, 3), work::blocks(3));
+    let (keys, values) = (workload::text_keys(1, 3), workload::blocks(3));
     for (entrant, cache) in made(1_000) {
         if entrant.kind == Kind::ReadOnly {
             continue;
@@ -39,7 +39,7 @@ fn what_is_stored_is_read_until_it_is_removed() {
 
 #[test]
 fn what_is_preloaded_is_there_and_what_is_bounded_stays_near_its_bound() {
-    let keys = work::number_keys(1, 20_000);
+    let keys = workload::number_keys(1, 20_000);
     for (entrant, mut cache) in made::<u64, u64>(2_000) {
         let name = entrant.name;
         cache.preload(&keys[..1_000], &keys[..1_000]);

@@ -7,12 +7,12 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use super::bytes::Weighed;
 use super::contender::{self, Kind};
-use super::hits::{self, Replayed};
-use super::own::OwnCosts;
-use super::part::Part;
+use super::hit_ratio::{self, Replayed};
+use super::memory::Weighed;
+use super::scenario::Part;
 use super::targets::Target;
+use super::weft_ops::OwnCosts;
 use crate::machine::Machine;
 
 /// What a contender is, for scripts.
@@ -161,7 +161,7 @@ impl Results {
             hit_ratio_mean: self
                 .percents()
                 .into_iter()
-                .map(|percent| (format!("{percent}%"), hits::mean(&self.hits, percent)))
+                .map(|percent| (format!("{percent}%"), hit_ratio::mean(&self.hits, percent)))
                 .collect(),
             hit_ratio_detail: self.hits.iter().map(|row| (row.label(), row)).collect(),
             ratios: &self.targets,
@@ -225,10 +225,10 @@ impl Results {
     }
 
     fn hit_table(&self, text: &mut String, percent: f64) {
-        let names: Vec<&str> = [hits::OPTIMUM]
+        let names: Vec<&str> = [hit_ratio::OPTIMUM]
             .into_iter()
             .chain(contender::legend().into_iter().map(|(name, _)| name))
-            .chain([hits::SIEVE, hits::S3FIFO])
+            .chain([hit_ratio::SIEVE, hit_ratio::S3FIFO])
             .filter(|name| self.hits.iter().any(|row| row.ratios.contains_key(*name)))
             .collect();
         let title = Part::HitRatio.title();
@@ -252,7 +252,7 @@ impl Results {
             text.push('\n');
         }
         write!(text, "  {:<24}", "mean").ok();
-        let mean = hits::mean(&self.hits, percent);
+        let mean = hit_ratio::mean(&self.hits, percent);
         for name in &names {
             write!(text, "{:>10.2} ", mean.get(*name).copied().unwrap_or_default() * 100.0).ok();
         }

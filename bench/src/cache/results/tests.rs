@@ -42,7 +42,7 @@ fn results(weft: Row) -> Results {
         percent: 1.0,
         capacity: 10,
         accesses: 100,
-        ratios: [(WEFT, ratio), ("moka", 0.4), (hits::OPTIMUM, 0.6)]
+        ratios: [(WEFT, ratio), ("moka", 0.4), (hit_ratio::OPTIMUM, 0.6)]
             .map(|(name, ratio)| (name.to_owned(), ratio))
             .into(),
         resident: BTreeMap::from([("moka".to_owned(), 11)]),

@@ -9,9 +9,9 @@ use anyhow::Context;
 use weft_plot::{COLOURS, Svg};
 
 use super::contender::WEFT;
-use super::hits;
-use super::part::Part;
+use super::hit_ratio;
 use super::results::{Results, RowKind};
+use super::scenario::Part;
 
 const WIDTH: f64 = 720.0;
 const LEFT: f64 = 150.0;
@@ -62,7 +62,7 @@ pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
         put(part.name(), bars(&title, rows.iter().map(bar).collect()))?;
     }
     if !results.bytes.is_empty() {
-        let bar = |row: &super::bytes::Weighed| Bar {
+        let bar = |row: &super::memory::Weighed| Bar {
             name: row.name.to_owned(),
             value: row.bytes,
             colour: colour(row.name),
@@ -75,7 +75,7 @@ pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
     percents.dedup();
     for percent in percents {
         let title = format!("mean hit ratio over traces, capacity {percent} % of distinct keys");
-        let mean = hits::mean(&results.hits, percent).into_iter();
+        let mean = hit_ratio::mean(&results.hits, percent).into_iter();
         let bar = |(name, ratio): (String, f64)| Bar {
             colour: colour(&name),
             value: ratio * 100.0,
@@ -92,7 +92,7 @@ pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
 fn colour(name: &str) -> &'static str {
     match name {
         WEFT => OURS,
-        hits::OPTIMUM | "papaya" | "scc::HashIndex" | "HashMap" => BOUND,
+        hit_ratio::OPTIMUM | "papaya" | "scc::HashIndex" | "HashMap" => BOUND,
         _ => THEIRS,
     }
 }

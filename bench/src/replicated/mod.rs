@@ -4,6 +4,8 @@
 //! copies values, read latency against a cache read, and memory per entry. All peers are threads of
 //! this process on loopback; each Redis server is a separate process.
 
+mod redis;
+
 use std::hint::black_box;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +20,6 @@ use tokio::task::JoinSet;
 use weft::{Mesh, Raw, Replicated};
 
 use crate::Output;
-use crate::replicas;
 use crate::summary::{self, Summary};
 
 /// Options of the replicated namespace benchmark.
@@ -245,7 +246,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     }
     let value = vec![7; options.bytes.into()];
     let redis =
-        tokio::task::spawn_blocking(move || replicas::writes_per_second(entries, &value, OTHERS));
+        tokio::task::spawn_blocking(move || redis::writes_per_second(entries, &value, OTHERS));
     let redis_writes_per_second = redis.await??;
     let third = join("third", Some(&first)).await?;
     let begin = Instant::now();

@@ -4,7 +4,7 @@
 //! contenders. Popularity ranks are assigned to keys at random, so popular keys are not adjacent in
 //! memory or in insertion order.
 
-use super::kinds::{BLOCK_BYTES, Block, Text};
+use super::types::{BLOCK_BYTES, Block, Text};
 use crate::keys::{self, SplitMix};
 
 /// The skew of popularity: the key of rank r is asked for in proportion to r^-0.99.

@@ -8,7 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 use weft::{Cache, CacheBuilder, Mesh};
 
 use super::super::hash::CLUSTER;
-use super::super::kinds::{Key, Value};
+use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
 /// One cache, and what keeps it alive.

@@ -7,9 +7,9 @@
 use anyhow::{bail, ensure};
 use serde::Serialize;
 
+use super::allocator::Count;
 use super::contender::{self, Capacity, Kind};
-use super::count::Count;
-use super::work;
+use super::workload;
 use crate::sys;
 
 /// Bytes of the key and of the value.
@@ -36,7 +36,7 @@ pub(crate) fn measure(
     entries: usize,
     step: &dyn Fn(&str),
 ) -> anyhow::Result<Vec<Weighed>> {
-    let keys = work::number_keys(seed, entries);
+    let keys = workload::number_keys(seed, entries);
     let mut weighed = Vec::new();
     for entrant in contender::all::<u64, u64>() {
         if entrant.name == "driver" {

@@ -4,7 +4,7 @@ use foyer_memory::{CacheBuilder, EvictionConfig, LfuConfig, S3FifoConfig};
 use quick_cache::UnitWeighter;
 
 use super::super::hash::SameHash;
-use super::super::kinds::{Key, Value};
+use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
 /// moka's blocking cache.
