@@ -18,7 +18,7 @@ use crate::http::types::{
     AcksAnswer, InvalidateAnswer, InvalidateRequest, MissingLine, OperationAnswer,
     OperationRequest, PriorityName, WaitRequest,
 };
-use crate::http::{ACK_TIMEOUT_MAX, BODY_BYTES_MAX, INVALIDATE_KEYS_MAX, to_hex};
+use crate::http::{ACK_TIMEOUT_MAX, BODY_BYTES_MAX, INVALIDATE_KEYS_MAX};
 
 /// A byte of a key takes at most six in JSON (as `\u0000`).
 const JSON_BYTES_PER_BYTE_MAX: usize = 6;
@@ -322,7 +322,7 @@ impl Sender {
                 }
                 self.request.keys.push(text);
             }
-            Err(error) => self.request.keys_hex.push(to_hex(error.as_bytes())),
+            Err(error) => self.request.keys_hex.push(hex::encode(error.as_bytes())),
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use weft_proto::wire::value::VALUE_KEY_BYTES_MAX;
 
 use super::exit::{Failure, USAGE};
-use crate::http::{check_key_length, to_hex};
+use crate::http::check_key_length;
 
 /// A path with percent-encoded query parameters.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Target {
         Ok(if encoded.len() <= 2 * VALUE_KEY_BYTES_MAX {
             self.append(name, &encoded)
         } else {
-            self.append(&format!("{name}_hex"), &to_hex(key.as_bytes()))
+            self.append(&format!("{name}_hex"), &hex::encode(key.as_bytes()))
         })
     }
 

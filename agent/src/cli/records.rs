@@ -10,7 +10,6 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure, USAGE};
 use super::namespace::NamespaceArg;
-use crate::http::to_hex;
 use crate::http::types::InvalidateAnswer;
 use crate::http::{LeaseRequest, MessageRequest};
 
@@ -97,7 +96,7 @@ pub(super) fn publish(args: &PublishArgs) -> Result<ExitCode, Failure> {
         // One more than there can be, so that one too many is seen.
         let read = std::io::stdin().lock().take(KEY_BYTES_MAX as u64 + 1).read_to_end(&mut message);
         read.map_err(|error| Failure::new(USAGE, format!("cannot read stdin: {error}")))?;
-        request.message_hex = Some(to_hex(&message));
+        request.message_hex = Some(hex::encode(&message));
     }
     let client = Client::new(&args.client, args.timeout.timeout)?;
     let answer = client.post("/v1/publish", &request)?;

@@ -14,7 +14,6 @@ use super::output::{self, Format, Reader};
 use super::query::Target;
 use super::{hints, namespace};
 use crate::http::types::{DeleteRequest, SetRequest, ValueAnswer, ValueLine, WrittenAnswer};
-use crate::http::{from_hex, to_hex};
 
 /// Which namespace, and of which agent.
 #[derive(Debug, Args)]
@@ -62,7 +61,7 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
     }
     if args.raw {
         let bytes = found.value.map(String::into_bytes);
-        let digits = found.value_hex.as_deref().and_then(from_hex);
+        let digits = found.value_hex.as_deref().and_then(|digits| hex::decode(digits).ok());
         output::put_raw(bytes.or(digits).unwrap_or_default())?;
         return Ok(if found.found { ExitCode::SUCCESS } else { exit::code(NO) });
     }
@@ -132,8 +131,8 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
     match String::from_utf8(value) {
         // JSON takes up to six bytes for a control character, which could exceed the body limit.
         Ok(text) if !text.contains(|c: char| c.is_ascii_control()) => request.value = Some(text),
-        Ok(text) => request.value_hex = Some(to_hex(text.as_bytes())),
-        Err(error) => request.value_hex = Some(to_hex(error.as_bytes())),
+        Ok(text) => request.value_hex = Some(hex::encode(text.as_bytes())),
+        Err(error) => request.value_hex = Some(hex::encode(error.as_bytes())),
     }
     let answer = args.place.asked.client()?.post("/v1/values/set", &request)?;
     let done: WrittenAnswer = answer.read()?;

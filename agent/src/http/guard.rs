@@ -25,7 +25,6 @@ use tokio::time::timeout;
 
 use super::body::discard;
 use super::error::ApiError;
-use super::hex::from_hex;
 use super::limits::{KNOWN_REQUESTS_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX};
 use super::serve::{Busy, Connection};
 use super::token::BearerToken;
@@ -159,7 +158,7 @@ fn is_text(uri: &str) -> bool {
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
         let Some((digits, rest)) = part.split_at_checked(2) else { return false };
-        let Some(byte) = from_hex(digits) else { return false };
+        let Ok(byte) = hex::decode(digits) else { return false };
         bytes.extend(byte);
         bytes.extend(rest.as_bytes());
     }

@@ -17,7 +17,6 @@ use weft_proto::id::Namespace;
 use super::body::JsonBody;
 use super::error::ApiError;
 use super::guard::ExtraTime;
-use super::hex::from_hex;
 use super::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
 use super::operations::{admit, answer, as_asked};
 use super::regions::{check_targets, regions};
@@ -60,10 +59,10 @@ pub(super) async fn invalidate(
         let message = format!("too many keys: {count}, at most {INVALIDATE_KEYS_MAX} per request");
         return Err(ApiError::bad_request(message));
     }
-    let no_hex = || ApiError::bad_request("keys_hex must contain pairs of hexadecimal digits");
+    let no_hex = |_| ApiError::bad_request("keys_hex must contain pairs of hexadecimal digits");
     let bytes: Vec<Vec<u8>> = keys_hex
         .iter()
-        .map(|digits| from_hex(digits).ok_or_else(no_hex))
+        .map(|digits| hex::decode(digits).map_err(no_hex))
         .collect::<Result<_, _>>()?;
     let keys = keys.iter().map(String::as_bytes).chain(bytes.iter().map(Vec::as_slice));
     let keys = keys.map(|key| mesh.invalidate(namespace, key));

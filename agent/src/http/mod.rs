@@ -23,7 +23,6 @@ mod body;
 mod error;
 mod forget;
 mod guard;
-mod hex;
 #[cfg(feature = "cli")]
 mod hostile;
 mod invalidate;
@@ -53,7 +52,6 @@ pub(crate) mod watch_line;
 mod tests;
 
 pub(crate) use self::error::abridge;
-pub(crate) use self::hex::{from_hex, to_hex};
 #[cfg(feature = "cli")]
 pub(crate) use self::hostile::any_request;
 pub(crate) use self::limits::{

@@ -3,7 +3,6 @@
 use weft_proto::wire::value::VALUE_KEY_BYTES_MAX;
 
 use super::error::ApiError;
-use super::hex::from_hex;
 
 /// Checks the limit shared by every request that sets, reads, deletes or filters by a key.
 ///
@@ -24,7 +23,7 @@ pub(super) fn bytes(
 ) -> Result<Vec<u8>, ApiError> {
     match (text, hex) {
         (Some(text), None) => Ok(text.into_bytes()),
-        (None, Some(hex)) => from_hex(&hex).ok_or_else(|| {
+        (None, Some(hex)) => hex::decode(hex).map_err(|_| {
             ApiError::bad_request(format!("{name}_hex must contain pairs of hexadecimal digits"))
         }),
         _ => {
@@ -51,4 +50,20 @@ pub(super) fn optional_key(
     hex: Option<String>,
 ) -> Result<Option<Vec<u8>>, ApiError> {
     (text.is_some() || hex.is_some()).then(|| key(name, text, hex)).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hex_parameter_round_trips_and_rejects_malformed_digits() {
+        let decode = |digits: &str| bytes("key", None, Some(digits.to_owned())).ok();
+        assert_eq!(hex::encode([0, 0xab, 0xff]), "00abff");
+        assert_eq!(decode("00ABff"), Some(vec![0, 0xab, 0xff]));
+        assert_eq!(decode(""), Some(vec![]));
+        for bad in ["0", "0g", "+1", "ü"] {
+            assert_eq!(decode(bad), None, "{bad}");
+        }
+    }
 }

@@ -21,7 +21,6 @@ use weft::{PublishError, ReplicatedError, ReplicatedWrite};
 use super::body::JsonBody;
 use super::error::ApiError;
 use super::guard::Known;
-use super::hex::to_hex;
 use super::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
 use super::params;
 use super::replicas::find_replica;
@@ -73,7 +72,7 @@ fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
 fn shown(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
     match String::from_utf8(bytes) {
         Ok(text) => (Some(text), None),
-        Err(error) => (None, Some(to_hex(error.as_bytes()))),
+        Err(error) => (None, Some(hex::encode(error.as_bytes()))),
     }
 }
 

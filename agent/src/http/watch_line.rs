@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use weft::{Applied, FlushCause, Flushed, FlushedNamespace, WatchEvent};
 
-use super::hex::to_hex;
-
 /// A line of `GET /v1/watch`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -158,7 +156,7 @@ fn text_or_hex(bytes: Option<Vec<u8>>) -> (Option<String>, Option<String>) {
     match bytes.map(String::from_utf8) {
         None => (None, None),
         Some(Ok(text)) => (Some(text), None),
-        Some(Err(bytes)) => (None, Some(to_hex(bytes.as_bytes()))),
+        Some(Err(bytes)) => (None, Some(hex::encode(bytes.as_bytes()))),
     }
 }
 

@@ -143,7 +143,7 @@ pub(crate) fn give(target: &Target, decoder: &mut Decoder, input: &[u8]) {
     PEAK.set(before);
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| decoder(input)));
     let held = PEAK.get().saturating_sub(before);
-    let hex = || input.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex = || hex::encode(input);
     assert!(outcome.is_ok(), "{}: a finding: {}", target.name, hex());
     assert!(held <= INPUT_HEAP_MAX, "{}: {held} bytes held for {}", target.name, hex());
 }
