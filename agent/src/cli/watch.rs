@@ -11,8 +11,7 @@ use super::exit::{AGENT, EXIT_CODES_HELP, Failure, UNREACHABLE};
 use super::output::{self, Format, Reader, printable};
 use super::query::Target;
 use super::{hints, namespace};
-use crate::http::types::SCHEMA;
-use crate::http::watch_line::WatchLine;
+use crate::http::types::{SCHEMA, WatchLine};
 
 /// Stream invalidations and messages as an agent applies them.
 ///

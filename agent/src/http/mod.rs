@@ -21,48 +21,36 @@
 
 mod body;
 mod error;
-mod forget;
-mod guard;
 #[cfg(feature = "cli")]
-mod hostile;
-mod invalidate;
-mod keys;
+mod fuzz;
+mod guard;
 mod limits;
 mod listen;
-mod metrics;
-mod namespaces;
-mod operations;
 mod params;
-mod read;
-mod records;
-mod regions;
 mod replicas;
-mod router;
+mod routes;
 mod serve;
-mod snapshots;
+mod state;
 mod stream;
-mod timed;
 mod token;
 pub(crate) mod types;
-mod values;
-mod watch;
-pub(crate) mod watch_line;
+mod write_timeout;
 
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::error::abridge;
 #[cfg(feature = "cli")]
-pub(crate) use self::hostile::any_request;
+pub(crate) use self::fuzz::any_request;
 pub(crate) use self::limits::{
     ACK_TIMEOUT_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_EVERY,
     URI_BYTES_MAX,
 };
 pub(crate) use self::listen::{Listeners, socket_name};
-pub(crate) use self::namespaces::Namespaces;
 pub(crate) use self::params::check_key_length;
-pub(crate) use self::records::{LeaseRequest, MessageRequest};
 pub(crate) use self::replicas::announce_replicas;
-pub(crate) use self::router::{Admin, router};
+pub(crate) use self::routes::records::{LeaseRequest, MessageRequest};
+pub(crate) use self::routes::router;
 pub(crate) use self::serve::serve;
+pub(crate) use self::state::{Admin, Namespaces};
 pub(crate) use self::token::BearerToken;

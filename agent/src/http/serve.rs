@@ -23,7 +23,7 @@ use super::limits::{
     READ_BUFFER_BYTES_MAX, WRITE_TIMEOUT,
 };
 use super::listen::{Listeners, Stream};
-use super::timed::Timed;
+use super::write_timeout::Timed;
 
 /// What is known of a connection; its requests carry it.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::guard::{ExtraTime, Guard};
 use super::super::limits::REQUEST_TIMEOUT;
-use super::super::operations::admit;
+use super::super::routes::operations::admit;
 use super::super::serve::Connection;
 use super::super::stream::{ChunkBody, Chunks};
 use super::*;

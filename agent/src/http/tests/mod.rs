@@ -1,10 +1,10 @@
 //! Tests of responses, errors and limits over real connections.
 
+mod access;
 mod bodies;
-mod failed;
+mod loop_failure;
 mod released;
-mod strangers;
-mod watching;
+mod watch;
 
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::SocketAddr;

@@ -4,9 +4,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::http::records::{LeaseRequest, MessageRequest};
+use crate::http::routes::records::{LeaseRequest, MessageRequest};
 use crate::http::types::*;
-use crate::http::watch_line::{WatchLine, WatchLineAt};
 
 const DOCUMENTS: &str = include_str!("../../../../tests/compat/b31bfee/documents.jsonl");
 

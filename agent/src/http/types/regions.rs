@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use weft::{KnownRegion, Operation, Progress, Stage};
 
-use super::SCHEMA;
+use super::schema::SCHEMA;
 
 /// `GET /v1/regions`, and the answer to a pause.
 #[derive(Debug, Serialize, Deserialize)]

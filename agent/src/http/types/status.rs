@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use weft::{Flushes, HorizonStatus, MulticastStatus, RegionStatus, Status, StreamState};
 
-use super::{Gate, SCHEMA, encryption_word};
+use super::health::Gate;
+use super::keys::encryption_word;
+use super::schema::SCHEMA;
 
 /// `GET /v1/status`.
 #[derive(Debug, Serialize, Deserialize)]

@@ -25,16 +25,15 @@ use tokio::sync::OwnedSemaphorePermit;
 use weft::{Cursor, Watch, WatchFilter};
 use weft_proto::id::Namespace;
 
-use super::error::ApiError;
-use super::guard::Known;
-use super::limits::{
+use crate::http::error::ApiError;
+use crate::http::guard::Known;
+use crate::http::limits::{
     CURSOR_BYTES_MAX, KEEPALIVE_EVERY, SOCKET_MESSAGE_BYTES_MAX, WATCH_CHUNK_BYTES,
 };
-use super::params;
-use super::router::Admin;
-use super::stream::{ChunkBody, Chunks};
-use super::types::SCHEMA;
-use super::watch_line::{WatchLine, WatchLineAt};
+use crate::http::params;
+use crate::http::state::Admin;
+use crate::http::stream::{ChunkBody, Chunks};
+use crate::http::types::{SCHEMA, WatchLine, WatchLineAt};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const SERVER_SENT: &str = "text/event-stream";

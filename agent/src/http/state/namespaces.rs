@@ -9,9 +9,9 @@ use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
 use tracing::{error, info};
 use weft::{Mesh, Raw, Replicated};
 
-use super::error::ApiError;
 use super::snapshots::{SAVE_INTERVAL, SnapshotFile};
-use super::types::{Gate, SnapshotStatus};
+use crate::http::error::ApiError;
+use crate::http::types::{Gate, SnapshotStatus};
 
 /// The limit on writes in flight. It is never reached, because there are fewer connections.
 const WRITES_MAX: u32 = 65_536;
@@ -143,12 +143,12 @@ impl Namespaces {
     }
 
     /// Returns the state of each snapshot file.
-    pub(super) fn snapshots(&self) -> Vec<SnapshotStatus> {
+    pub(in crate::http) fn snapshots(&self) -> Vec<SnapshotStatus> {
         self.files().map(SnapshotFile::status).collect()
     }
 
     /// Returns a warning for each namespace whose saves fail or are overdue.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+    pub(in crate::http) fn warnings(&self) -> impl Iterator<Item = String> {
         self.files().filter_map(SnapshotFile::warning)
     }
 
@@ -189,7 +189,7 @@ impl Namespaces {
     }
 
     /// Returns a replica for a write. Shutdown waits for the write until the permit is dropped.
-    pub(super) fn for_write(
+    pub(in crate::http) fn for_write(
         &self,
         name: &str,
     ) -> Result<(&Replicated<Vec<u8>>, SemaphorePermit<'_>), ApiError> {
@@ -199,7 +199,7 @@ impl Namespaces {
         Ok((replica, self.writes.try_acquire().map_err(refused)?))
     }
 
-    pub(super) fn get(&self, name: &str) -> Result<&Replicated<Vec<u8>>, ApiError> {
+    pub(in crate::http) fn get(&self, name: &str) -> Result<&Replicated<Vec<u8>>, ApiError> {
         let namespace = self.all.get(name).ok_or_else(|| {
             let message = format!(
                 "this agent does not replicate {name:?}: start it with --replicated {name}"

@@ -1,27 +1,20 @@
-//! The route table and the state shared by handlers.
+//! State shared by the request handlers.
+
+mod namespaces;
+mod snapshots;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
-use axum::body::Body;
-use axum::extract::DefaultBodyLimit;
-use axum::http::StatusCode;
-use axum::middleware::from_fn;
-use axum::routing::{get, post};
 use tokio::sync::{OnceCell, Semaphore};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
-use super::body::discard;
-use super::error::ApiError;
-use super::guard::{Guard, not_found};
+pub(crate) use self::namespaces::Namespaces;
+use super::guard::Guard;
 use super::limits::{LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
-use super::namespaces::Namespaces;
 use super::token::BearerToken;
 use super::types::Gate;
-use super::values;
-use super::{forget, invalidate, keys, metrics, operations, read, records, regions, watch};
 
 /// What the handlers share.
 #[derive(Clone)]
@@ -34,7 +27,7 @@ pub(crate) struct Admin {
     pub(super) is_embedded: bool,
     gateway: Arc<OnceLock<Gateway>>,
     regions: Arc<OnceCell<Regions>>,
-    guard: Arc<Guard>,
+    pub(super) guard: Arc<Guard>,
 }
 
 impl Admin {
@@ -102,43 +95,4 @@ impl Admin {
         let answered = tokio::time::timeout(LOOP_TIMEOUT, refreshed).await.is_ok();
         answered && self.mesh.is_running()
     }
-}
-
-/// The whole interface.
-pub(crate) fn router(admin: Admin) -> Router {
-    let guard = Arc::clone(&admin.guard);
-    Router::new()
-        .route("/v1/status", get(read::status))
-        .route("/v1/members", get(read::members))
-        .route("/v1/invalidate", post(invalidate::invalidate))
-        .route("/v1/acks", get(invalidate::acks))
-        .route("/v1/keys", get(keys::list))
-        .route("/v1/keys/add", post(keys::add))
-        .route("/v1/keys/use", post(keys::use_key))
-        .route("/v1/keys/drop", post(keys::drop_key))
-        .route("/v1/forget", post(forget::forget))
-        .route("/v1/regions", get(regions::list))
-        .route("/v1/regions/pause", post(regions::pause))
-        .route("/v1/regions/resync", post(regions::resync))
-        .route("/v1/operations", get(operations::stats).post(operations::follow))
-        .route("/v1/why", get(regions::why))
-        .route("/v1/lease", post(records::lease))
-        .route("/v1/publish", post(records::publish))
-        .route("/v1/watch", get(watch::watch))
-        .route("/v1/values", get(values::get))
-        .route("/v1/values/set", post(values::set))
-        .route("/v1/values/delete", post(values::delete))
-        .route("/v1/values/dump", get(values::dump))
-        .route("/metrics", get(metrics::metrics))
-        .route("/livez", get(read::livez))
-        .route("/readyz", get(read::readyz))
-        .method_not_allowed_fallback(async |body: Body| {
-            discard(body).await;
-            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed for this path")
-        })
-        // `JsonBody` enforces the limit before it decodes the body.
-        .route_layer(DefaultBodyLimit::disable())
-        .route_layer(from_fn(move |request, next| Arc::clone(&guard).pass(request, next)))
-        .fallback(not_found)
-        .with_state(admin)
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tracing::{error, info};
 use weft::{Replicated, Snapshot};
 
-use super::types::SnapshotStatus;
+use crate::http::types::SnapshotStatus;
 
 /// The interval between saves, and so the period of writes that a crash of all replicas can lose.
 pub(super) const SAVE_INTERVAL: Duration = Duration::from_secs(60);

@@ -18,15 +18,17 @@ use tokio::time::{Instant, timeout_at};
 use weft::text::excerpt;
 use weft::{PublishError, ReplicatedError, ReplicatedWrite};
 
-use super::body::JsonBody;
-use super::error::ApiError;
-use super::guard::Known;
-use super::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
-use super::params;
-use super::replicas::find_replica;
-use super::router::Admin;
-use super::stream::{ChunkBody, Chunks};
-use super::types::{DeleteRequest, SCHEMA, SetRequest, ValueAnswer, ValueLine, WrittenAnswer};
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::guard::Known;
+use crate::http::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
+use crate::http::params;
+use crate::http::replicas::find_replica;
+use crate::http::state::Admin;
+use crate::http::stream::{ChunkBody, Chunks};
+use crate::http::types::{
+    DeleteRequest, SCHEMA, SetRequest, ValueAnswer, ValueLine, WrittenAnswer,
+};
 
 /// How long others are waited for: the answer comes before the request ends.
 const ACKED_TIMEOUT: Duration = PUBLISH_TIMEOUT.checked_sub(Duration::from_secs(1)).unwrap();

@@ -10,10 +10,10 @@ use weft::{Key, KeysError};
 use weft_proto::key::KeyId;
 use zeroize::Zeroizing;
 
-use super::body::JsonBody;
-use super::error::ApiError;
-use super::router::Admin;
-use super::types::{AddKeyRequest, KeyIdRequest, KeysDocument};
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::state::Admin;
+use crate::http::types::{AddKeyRequest, KeyIdRequest, KeysDocument};
 
 /// `GET /v1/keys`.
 pub(super) async fn list(State(admin): State<Admin>) -> Json<KeysDocument> {

@@ -33,12 +33,12 @@ pub(crate) enum WatchLine {
 
 /// A line as it is written.
 #[derive(Debug, Serialize)]
-pub(super) struct WatchLineAt {
+pub(crate) struct WatchLineAt {
     #[serde(flatten)]
-    pub(super) line: WatchLine,
+    pub(crate) line: WatchLine,
     /// With it a reader goes on after this line, at any agent of the mesh.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) cursor: Option<String>,
+    pub(crate) cursor: Option<String>,
 }
 
 /// Caches were flushed, in full or in part.

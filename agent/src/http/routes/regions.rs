@@ -11,12 +11,14 @@ use serde::Deserialize;
 use tokio::time::timeout;
 use weft::{Regions, Scope};
 
-use super::body::JsonBody;
-use super::error::ApiError;
-use super::limits::{ACK_TIMEOUT_MAX, LOOP_TIMEOUT};
-use super::params;
-use super::router::Admin;
-use super::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHEMA, WhyAnswer};
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::limits::{ACK_TIMEOUT_MAX, LOOP_TIMEOUT};
+use crate::http::params;
+use crate::http::state::Admin;
+use crate::http::types::{
+    PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHEMA, WhyAnswer,
+};
 
 /// What gateways say is held here from the first question on.
 pub(super) async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {

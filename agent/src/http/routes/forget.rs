@@ -3,11 +3,11 @@
 use axum::Json;
 use axum::extract::State;
 
-use super::body::JsonBody;
-use super::error::ApiError;
-use super::limits::LOOP_TIMEOUT;
-use super::router::Admin;
-use super::types::{ForgetAnswer, ForgetRequest, SCHEMA, Unforgotten};
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::limits::LOOP_TIMEOUT;
+use crate::http::state::Admin;
+use crate::http::types::{ForgetAnswer, ForgetRequest, SCHEMA, Unforgotten};
 
 pub(super) async fn forget(
     State(admin): State<Admin>,

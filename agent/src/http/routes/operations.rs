@@ -12,13 +12,15 @@ use serde::Deserialize;
 use tokio::sync::SemaphorePermit;
 use weft::{ConsistencyToken, HealthRules, OperationError, Wait};
 
-use super::body::JsonBody;
-use super::error::ApiError;
-use super::guard::ExtraTime;
-use super::limits::{WAIT_TIMEOUT_MAX, WAITS_MAX};
 use super::regions::{check_targets, regions};
-use super::router::Admin;
-use super::types::{OperationAnswer, OperationRequest, OperationsDocument, SCHEMA, WaitRequest};
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::guard::ExtraTime;
+use crate::http::limits::{WAIT_TIMEOUT_MAX, WAITS_MAX};
+use crate::http::state::Admin;
+use crate::http::types::{
+    OperationAnswer, OperationRequest, OperationsDocument, SCHEMA, WaitRequest,
+};
 
 impl From<OperationError> for ApiError {
     fn from(error: OperationError) -> Self {
@@ -32,7 +34,7 @@ impl From<OperationError> for ApiError {
 }
 
 /// Validates a wait for other regions, reserves a slot for it and extends the request's timeout.
-pub(super) async fn admit<'a>(
+pub(in crate::http) async fn admit<'a>(
     admin: &'a Admin,
     asked: &WaitRequest,
     extra_time: &ExtraTime,

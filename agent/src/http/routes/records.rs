@@ -7,12 +7,12 @@ use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use weft::PublishError;
 
-use super::body::JsonBody;
-use super::error::ApiError;
-use super::limits::PUBLISH_TIMEOUT;
-use super::params;
-use super::router::Admin;
-use super::types::InvalidateAnswer;
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::limits::PUBLISH_TIMEOUT;
+use crate::http::params;
+use crate::http::state::Admin;
+use crate::http::types::InvalidateAnswer;
 
 /// `POST /v1/lease`.
 #[derive(Debug, Serialize, Deserialize)]

@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::limits::{HEALTH_AGE_MAX, LOOP_TIMEOUT};
-use super::router::Admin;
-use super::types::{Gate, HealthDocument, Link, Members, SCHEMA, StatusDocument};
+use crate::http::limits::{HEALTH_AGE_MAX, LOOP_TIMEOUT};
+use crate::http::state::Admin;
+use crate::http::types::{Gate, HealthDocument, Link, Members, SCHEMA, StatusDocument};
 
 /// `GET /v1/status`.
 pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {

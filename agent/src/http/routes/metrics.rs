@@ -5,8 +5,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use weft::{Family, MetricKind};
 
-use super::router::Admin;
-use super::types::SnapshotStatus;
+use crate::http::state::Admin;
+use crate::http::types::SnapshotStatus;
 use crate::telemetry::{process, prometheus};
 
 pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {

@@ -13,9 +13,9 @@ use tokio::net::UnixStream;
 use weft::Mesh;
 
 use super::limits::{HEAD_BYTES_MAX, HEADERS_MAX, READ_BUFFER_BYTES_MAX};
-use super::namespaces::Namespaces;
-use super::router::{Admin, router};
+use super::routes::router;
 use super::serve::Connection;
+use super::state::{Admin, Namespaces};
 
 /// Takes connections one after another: each input is all that a client sends. Whatever it is, the
 /// connection ends, and what comes back is HTTP or nothing.

@@ -14,15 +14,15 @@ use tokio::time::{Instant, timeout_at};
 use weft::{AckError, Acked, Invalidate, OperationError, PublishError};
 use weft_proto::id::Namespace;
 
-use super::body::JsonBody;
-use super::error::ApiError;
-use super::guard::ExtraTime;
-use super::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
 use super::operations::{admit, answer, as_asked};
 use super::regions::{check_targets, regions};
-use super::replicas::find_replica;
-use super::router::Admin;
-use super::types::{AcksAnswer, AcksStatus, InvalidateAnswer, InvalidateRequest, SCHEMA};
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::guard::ExtraTime;
+use crate::http::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
+use crate::http::replicas::find_replica;
+use crate::http::state::Admin;
+use crate::http::types::{AcksAnswer, AcksStatus, InvalidateAnswer, InvalidateRequest, SCHEMA};
 
 pub(super) async fn invalidate(
     State(admin): State<Admin>,

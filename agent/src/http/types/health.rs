@@ -1,0 +1,36 @@
+//! JSON types of the health checks.
+
+use serde::{Deserialize, Serialize};
+
+/// `GET /livez` and `GET /readyz`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HealthDocument {
+    pub(crate) schema: u32,
+    pub(crate) ok: bool,
+    pub(crate) gates: Vec<Gate>,
+    /// Problems that do not affect readiness: isolation and unsaved data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+}
+
+/// One condition of readiness.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Gate {
+    pub(crate) name: String,
+    pub(crate) open: bool,
+    /// Why it is closed.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub(crate) reason: Option<String>,
+}
+
+impl From<weft::Gate> for Gate {
+    fn from(gate: weft::Gate) -> Self {
+        Self { name: gate.name.to_owned(), open: gate.open, reason: gate.reason }
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(name: &str, open: bool, reason: &str) -> Self {
+        Self { name: name.to_owned(), open, reason: (!open).then(|| reason.to_owned()) }
+    }
+}

@@ -1,0 +1,45 @@
+//! JSON types of the `/v1/keys` routes.
+
+use serde::{Deserialize, Serialize};
+use weft::{Status, Suite};
+
+use super::schema::SCHEMA;
+
+/// The cipher's name, or `off`.
+pub(crate) fn encryption_word(cipher: Option<Suite>) -> &'static str {
+    cipher.map_or("off", Suite::label)
+}
+
+/// `GET /v1/keys`, and what changing them answers.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct KeysDocument {
+    pub(crate) schema: u32,
+    /// The cipher, or `off`.
+    pub(crate) encryption: String,
+    /// Ids; the first one closes packets.
+    pub(crate) keys: Vec<String>,
+}
+
+impl KeysDocument {
+    pub(crate) fn new(status: &Status) -> Self {
+        Self {
+            schema: SCHEMA,
+            encryption: encryption_word(status.encryption).to_owned(),
+            keys: status.keys.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+/// `POST /v1/keys/add`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AddKeyRequest {
+    pub(crate) key: String,
+}
+
+/// `POST /v1/keys/use` and `/v1/keys/drop`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeyIdRequest {
+    pub(crate) id: String,
+}

@@ -1,0 +1,64 @@
+//! JSON types of `GET /v1/members`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use weft::{Member, MemberState};
+
+use super::schema::SCHEMA;
+
+/// `GET /v1/members`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Members {
+    pub(crate) schema: u32,
+    pub(crate) members: Vec<MemberRow>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MemberRow {
+    pub(crate) name: String,
+    pub(crate) addr: SocketAddr,
+    pub(crate) region: String,
+    pub(crate) zone: String,
+    pub(crate) boot: u64,
+    /// `alive`, `suspect`, `down` or `left`.
+    pub(crate) state: String,
+    /// The peer that answers.
+    #[serde(rename = "self")]
+    pub(crate) is_self: bool,
+    /// Smoothed; 0 before the first measurement.
+    #[serde(default)]
+    pub(crate) round_trip_us: u64,
+    /// What the peer says of itself in the directory.
+    #[serde(default)]
+    pub(crate) facts: BTreeMap<String, String>,
+}
+
+impl From<Vec<Member>> for Members {
+    fn from(mut members: Vec<Member>) -> Self {
+        members.sort_by(|a, b| (&a.name, a.boot).cmp(&(&b.name, b.boot)));
+        let members = members.into_iter().map(|member| MemberRow {
+            name: member.name,
+            addr: member.addr,
+            region: member.region,
+            zone: member.zone,
+            boot: member.boot,
+            state: state_word(member.state).to_owned(),
+            is_self: member.is_self,
+            round_trip_us: member.round_trip_us,
+            facts: member.facts,
+        });
+        Self { schema: SCHEMA, members: members.collect() }
+    }
+}
+
+const fn state_word(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Alive => "alive",
+        MemberState::Suspect => "suspect",
+        MemberState::Down => "down",
+        MemberState::Left => "left",
+        _ => "unknown",
+    }
+}

@@ -1,0 +1,79 @@
+//! JSON types of the `/v1/values` routes.
+
+use serde::{Deserialize, Serialize};
+
+/// The answer to `GET /v1/values`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ValueAnswer {
+    pub(crate) schema: u32,
+    pub(crate) found: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value_hex: Option<String>,
+}
+
+/// The body of `POST /v1/values/set`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SetRequest {
+    pub(crate) namespace: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_hex: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value_hex: Option<String>,
+    /// For ever without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ttl_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tags: Vec<String>,
+    /// How many other holders are to have it before the answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) acked: Option<usize>,
+    /// How long that is waited for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) timeout_ms: Option<u64>,
+}
+
+/// The body of `POST /v1/values/delete`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeleteRequest {
+    pub(crate) namespace: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) keys: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) keys_hex: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) all: bool,
+    /// Everything that was set with this tag.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tag: Option<String>,
+}
+
+/// The answer to both.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct WrittenAnswer {
+    pub(crate) schema: u32,
+    pub(crate) written: usize,
+    /// Where that was waited for: how many other holders had it in time, if they were fewer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) acked_only: Option<usize>,
+}
+
+/// A line of `GET /v1/values/dump`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ValueLine {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_hex: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value_hex: Option<String>,
+}
