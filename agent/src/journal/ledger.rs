@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Observed, Origin, Published};
+use super::entry::{Observed, Origin, Published};
 
 /// The highest record number that is believed: 2^32 records are days of publishing at full speed,
 /// and a set of them is half a gigabyte.

@@ -1,8 +1,10 @@
 //! Tests of the delivery checker, using truncated journals and injected faults.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::Path;
 
+use super::file::{KIND_APPLIED, bytes_of};
 use super::*;
 
 const A: Origin = Origin { peer: 0xa, boot: 1 };
