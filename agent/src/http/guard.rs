@@ -29,11 +29,17 @@ use super::limits::{KNOWN_REQUESTS_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX};
 use super::serve::{Busy, Connection};
 use super::token::BearerToken;
 
-/// Paths that tell no more than whether the peer is well, for probes that have no token.
-const HEALTH: [&str; 2] = ["/livez", "/readyz"];
-
-/// Paths that show this peer's state, and nothing of what the application does.
-const STATE: [&str; 4] = ["/v1/status", "/v1/members", "/v1/keys", "/metrics"];
+/// The access rule of a route. A client with the token, or a trusted local user, passes every rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Never needs a token. For health checks, whose probes have none.
+    Public,
+    /// A `GET` needs a token only if one is configured; other methods always need it. For routes
+    /// that show this peer's state but no application data.
+    PeerState,
+    /// Always needs a token.
+    Authenticated,
+}
 
 /// Who may do what.
 pub(super) struct Guard {
@@ -65,8 +71,13 @@ impl Guard {
     }
 
     /// Checks a request, and bounds the time until its answer begins.
-    pub(super) async fn pass(self: Arc<Self>, mut request: Request, next: Next) -> Response {
-        let known = match check(&request).and_then(|()| self.admit(&request)) {
+    pub(super) async fn pass(
+        self: Arc<Self>,
+        access: Access,
+        mut request: Request,
+        next: Next,
+    ) -> Response {
+        let known = match check(&request).and_then(|()| self.admit(access, &request)) {
             Ok(known) => known.map(Arc::new),
             Err(error) => {
                 discard(request.into_body()).await;
@@ -91,7 +102,7 @@ impl Guard {
     }
 
     /// Lets in who has shown a secret, and others where none is needed.
-    fn admit(&self, request: &Request) -> Result<Option<Known>, ApiError> {
+    fn admit(&self, access: Access, request: &Request) -> Result<Option<Known>, ApiError> {
         let connection = request.extensions().get::<Arc<Connection>>();
         let has_token = self.token.as_ref().is_some_and(|token| token.is_in(request.headers()));
         if let Some(connection) = connection.filter(|each| each.trusted || has_token) {
@@ -102,11 +113,15 @@ impl Guard {
             })?;
             return Ok(Some(Known { _busy: Busy::new(Arc::clone(connection)), _permit: permit }));
         }
-        let path = request.uri().path();
-        let looks = request.method() == Method::GET && STATE.contains(&path);
-        if HEALTH.contains(&path) || (looks && self.token.is_none()) {
+        let is_allowed = match access {
+            Access::Public => true,
+            Access::PeerState => request.method() == Method::GET && self.token.is_none(),
+            Access::Authenticated => false,
+        };
+        if is_allowed {
             return Ok(None);
         }
+        let path = request.uri().path();
         let lacks = match self.token {
             Some(_) if request.headers().contains_key(AUTHORIZATION) => {
                 "the bearer token does not match the agent's token"

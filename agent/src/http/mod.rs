@@ -1,23 +1,11 @@
 //! The admin interface: a small HTTP/1.1 server for operators and their tools.
 //!
-//! | Route | Purpose |
-//! | --- | --- |
-//! | `GET /v1/status`, `/v1/members` | State of this peer; membership list |
-//! | `POST /v1/invalidate`, `GET /v1/acks` | Publish invalidations; read acknowledgements |
-//! | `GET /v1/keys`, `POST /v1/keys/add`, `use`, `drop` | List and rotate encryption keys |
-//! | `POST /v1/forget` | Stop waiting for a permanently failed peer |
-//! | `GET /v1/regions`, `POST /v1/regions/pause`, `resync` | Inspect and control region links |
-//! | `/v1/operations`, `GET /v1/why` | Cross-region progress and routing of a write |
-//! | `POST /v1/lease`, `/v1/publish` | Grant or revoke a lease; send a message to watchers |
-//! | `GET /v1/watch` | Event stream: NDJSON, server-sent events or WebSocket |
-//! | `GET /v1/values`, `/v1/values/dump`, `POST /v1/values/set`, `delete` | Replicated values |
-//! | `GET /metrics`, `/livez`, `/readyz` | Prometheus metrics and health checks |
-//!
-//! `docs/reference/http-api.md` is the full reference. The JSON schema has its own structs
-//! ([`types`]), so library types can change without breaking scripts. Every routed request first passes
-//! [`guard`], which rejects cross-origin requests and checks authorisation. Changes need the bearer
-//! token or a trusted local user ([`listen`]). All sizes and waits are bounded ([`limits`]).
-//! Handlers use a [`Mesh`](weft::Mesh) handle and never access the event loop directly.
+//! [`routes`] has the route table and the handlers; `docs/reference/http-api.md` is the reference.
+//! The JSON schema has its own structs ([`types`]), so library types can change without breaking
+//! scripts. Every routed request first passes [`guard`], which rejects cross-origin requests and
+//! checks authorisation. Changes need the bearer token or a trusted local user ([`listen`]). All
+//! sizes and waits are bounded ([`limits`]). Handlers use a [`Mesh`](weft::Mesh) handle
+//! ([`state`]) and never access the event loop directly.
 
 mod body;
 mod error;

@@ -11,55 +11,75 @@ mod status;
 mod values;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::StatusCode;
 use axum::middleware::from_fn;
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 
 use super::body::discard;
 use super::error::ApiError;
-use super::guard::not_found;
+use super::guard::{Access, not_found};
 use super::state::Admin;
 
-/// The whole interface.
+/// Returns every route. [`Access`] states whether it needs a bearer token.
+fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
+    use Access::{Authenticated, PeerState, Public};
+    vec![
+        ("/v1/status", PeerState, get(status::status)),
+        ("/v1/members", PeerState, get(status::members)),
+        ("/v1/invalidate", Authenticated, post(invalidate::invalidate)),
+        ("/v1/acks", Authenticated, get(invalidate::acks)),
+        ("/v1/keys", PeerState, get(keys::list)),
+        ("/v1/keys/add", Authenticated, post(keys::add)),
+        ("/v1/keys/use", Authenticated, post(keys::use_key)),
+        ("/v1/keys/drop", Authenticated, post(keys::drop_key)),
+        ("/v1/forget", Authenticated, post(forget::forget)),
+        ("/v1/regions", Authenticated, get(regions::list)),
+        ("/v1/regions/pause", Authenticated, post(regions::pause)),
+        ("/v1/regions/resync", Authenticated, post(regions::resync)),
+        ("/v1/operations", Authenticated, get(operations::stats).post(operations::follow)),
+        ("/v1/why", Authenticated, get(regions::why)),
+        ("/v1/lease", Authenticated, post(records::lease)),
+        ("/v1/publish", Authenticated, post(records::publish)),
+        ("/v1/watch", Authenticated, get(watch::watch)),
+        ("/v1/values", Authenticated, get(values::get)),
+        ("/v1/values/set", Authenticated, post(values::set)),
+        ("/v1/values/delete", Authenticated, post(values::delete)),
+        ("/v1/values/dump", Authenticated, get(values::dump)),
+        ("/metrics", PeerState, get(metrics::metrics)),
+        ("/livez", Public, get(status::livez)),
+        ("/readyz", Public, get(status::readyz)),
+    ]
+}
+
+/// Builds the router, with the guard in front of every route.
 pub(crate) fn router(admin: Admin) -> Router {
-    let guard = Arc::clone(&admin.guard);
-    Router::new()
-        .route("/v1/status", get(status::status))
-        .route("/v1/members", get(status::members))
-        .route("/v1/invalidate", post(invalidate::invalidate))
-        .route("/v1/acks", get(invalidate::acks))
-        .route("/v1/keys", get(keys::list))
-        .route("/v1/keys/add", post(keys::add))
-        .route("/v1/keys/use", post(keys::use_key))
-        .route("/v1/keys/drop", post(keys::drop_key))
-        .route("/v1/forget", post(forget::forget))
-        .route("/v1/regions", get(regions::list))
-        .route("/v1/regions/pause", post(regions::pause))
-        .route("/v1/regions/resync", post(regions::resync))
-        .route("/v1/operations", get(operations::stats).post(operations::follow))
-        .route("/v1/why", get(regions::why))
-        .route("/v1/lease", post(records::lease))
-        .route("/v1/publish", post(records::publish))
-        .route("/v1/watch", get(watch::watch))
-        .route("/v1/values", get(values::get))
-        .route("/v1/values/set", post(values::set))
-        .route("/v1/values/delete", post(values::delete))
-        .route("/v1/values/dump", get(values::dump))
-        .route("/metrics", get(metrics::metrics))
-        .route("/livez", get(status::livez))
-        .route("/readyz", get(status::readyz))
+    let mut router = Router::new();
+    let mut access_by_path = BTreeMap::new();
+    for (path, access, handlers) in routes() {
+        let previous = access_by_path.insert(path, access);
+        assert!(previous.is_none(), "{path} is listed twice in the route table");
+        router = router.route(path, handlers);
+    }
+    let (guard, access_by_path) = (Arc::clone(&admin.guard), Arc::new(access_by_path));
+    let guard = from_fn(move |request: Request, next| {
+        // A path that is not listed literally gets the strictest rule.
+        let access = access_by_path.get(request.uri().path()).copied();
+        Arc::clone(&guard).pass(access.unwrap_or(Access::Authenticated), request, next)
+    });
+    router
         .method_not_allowed_fallback(async |body: Body| {
             discard(body).await;
             ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed for this path")
         })
         // `JsonBody` enforces the limit before it decodes the body.
         .route_layer(DefaultBodyLimit::disable())
-        .route_layer(from_fn(move |request, next| Arc::clone(&guard).pass(request, next)))
+        .route_layer(guard)
         .fallback(not_found)
         .with_state(admin)
 }

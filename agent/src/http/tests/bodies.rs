@@ -9,7 +9,7 @@ use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use tokio::time::{Instant, sleep};
 
-use super::super::guard::{ExtraTime, Guard};
+use super::super::guard::{Access, ExtraTime, Guard};
 use super::super::limits::REQUEST_TIMEOUT;
 use super::super::routes::operations::admit;
 use super::super::serve::Connection;
@@ -99,7 +99,9 @@ async fn request_timeout_is_extended_by_the_requested_wait() {
         sleep(Duration::from_secs(seconds.parse().unwrap())).await;
     };
     let guard = Guard::new(None);
-    let guard = from_fn(move |request, next| std::sync::Arc::clone(&guard).pass(request, next));
+    let guard = from_fn(move |request, next| {
+        std::sync::Arc::clone(&guard).pass(Access::Authenticated, request, next)
+    });
     let router = Router::new().route("/", post(waits)).route_layer(guard);
     assert_eq!(send(&router, "/", "29").await.0, 200);
     let (status, error) = send(&router, "/", "31").await;
