@@ -14,8 +14,8 @@ use ureq::unversioned::transport::{Connector as _, TcpConnector};
 use ureq::{Agent, Body, RequestBuilder};
 
 use super::exit::{AGENT, CONFIG, Failure, UNREACHABLE, USAGE};
-use super::local::LocalConnector;
 use super::output::{self, Format, printable};
+use super::unix_socket::LocalConnector;
 use crate::config::{Secret, read_secret, secret_file_name};
 use crate::http::types::{ErrorBody, SCHEMA};
 use crate::http::{BODY_BYTES_MAX, BearerToken, HEAD_BYTES_MAX, KEEPALIVE_EVERY, URI_BYTES_MAX};

@@ -17,20 +17,21 @@ mod hints;
 mod invalidate;
 mod key_list;
 mod keys;
-mod local;
+mod lease;
 mod members;
 mod namespace;
 mod notify;
 mod op;
 mod output;
+mod publish;
 mod query;
-mod records;
 mod regions;
 mod shutdown;
 mod signals;
 mod snapshot_dir;
 mod status;
 mod table;
+mod unix_socket;
 mod values;
 mod wait;
 mod watch;
@@ -78,8 +79,8 @@ enum Command {
     Set(values::SetArgs),
     Delete(values::DeleteArgs),
     Dump(values::DumpArgs),
-    Lease(records::LeaseArgs),
-    Publish(records::PublishArgs),
+    Lease(lease::LeaseArgs),
+    Publish(publish::PublishArgs),
     Regions(regions::RegionsArgs),
     Link(regions::LinkArgs),
     Op(op::OpArgs),
@@ -94,7 +95,7 @@ enum Command {
     Version(about::VersionArgs),
     /// Run one peer of `weft demo` (internal).
     #[command(hide = true)]
-    DemoPeer(demo::peer::PeerArgs),
+    DemoPeer(demo::protocol::PeerArgs),
     /// Point to the separate `weft-sim` program.
     #[command(hide = true, disable_help_flag = true)]
     Sim {
@@ -156,8 +157,8 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Set(args) => values::set(&args),
         Command::Delete(args) => values::delete(&args),
         Command::Dump(args) => values::dump(&args),
-        Command::Lease(args) => records::lease(&args),
-        Command::Publish(args) => records::publish(&args),
+        Command::Lease(args) => lease::run(&args),
+        Command::Publish(args) => publish::run(&args),
         Command::Regions(args) => regions::list(&args),
         Command::Link(args) => regions::link(&args),
         Command::Op(args) => op::run(&args),

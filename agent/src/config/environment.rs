@@ -7,7 +7,7 @@ use weft::text::{excerpt, list, trim};
 use super::error::ConfigError;
 use super::layer::{Layer, Raw, SettingSource};
 use super::setting::{Setting, Shape};
-use super::{nearest, value};
+use super::{suggest, value};
 
 const PREFIX: &str = "WEFT_";
 /// Variables that the command line reads, in addition to the settings.
@@ -76,7 +76,7 @@ fn misspelling(name: &str) -> Option<String> {
     // A name can also have a word too many (`BIND_ADDR`) or too few (`TOKEN_FILE`).
     let extends = |known: &&str| typed.strip_prefix(*known).is_some_and(|s| s.starts_with('_'));
     let shortens = |known: &&str| known.strip_suffix(&*typed).is_some_and(|s| s.ends_with('_'));
-    let meant = nearest::closest(&typed, known())
+    let meant = suggest::closest(&typed, known())
         .or_else(|| known().filter(extends).max_by_key(|known| known.len()))
         .or_else(|| known().find(shortens))?;
     Some(format!("ignoring unknown variable {}; did you mean {PREFIX}{meant}?", excerpt(name)))

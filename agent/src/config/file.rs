@@ -11,9 +11,9 @@ use weft::text::{excerpt, list};
 
 use super::error::ConfigError;
 use super::layer::{Layer, Raw, SettingSource};
-use super::nearest;
 use super::path::expand_home;
 use super::setting::{Setting, Shape};
+use super::suggest;
 
 /// A configuration is a page, not a database; anything larger is the wrong file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -44,7 +44,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
         let path = path.to_owned();
         let Some(setting) = Setting::from_key(key.get_ref()) else {
             let key = key.get_ref().to_string();
-            let hint = nearest::hint(&key);
+            let hint = suggest::hint(&key);
             return Err(ConfigError::UnknownKey { path, line, key, hint });
         };
         let origin = SettingSource::File { path, line };

@@ -15,11 +15,11 @@ mod environment;
 mod error;
 mod file;
 mod layer;
-mod nearest;
 mod path;
 mod print;
 mod secret;
 mod setting;
+mod suggest;
 mod value;
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use weft::monotonic_nanos;
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
 
 use super::keys::{KeyStream, Trace, spell};
-use super::peer::{Files, PeerArgs};
+use super::protocol::{Files, PeerArgs};
 use super::store::Store;
 use crate::journal::{Origin, Published, PublishedWriter};
 

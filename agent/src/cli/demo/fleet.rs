@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail};
 use hdrhistogram::Histogram;
 
-use super::peer::{Files, Order, PeerArgs, Report};
+use super::protocol::{Files, Order, PeerArgs, Report};
 use crate::journal::{Ledger, LifeId, Owed, Tail};
 
 /// Latencies are told apart to three digits, from a nanosecond to an hour.

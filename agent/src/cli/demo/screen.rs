@@ -6,7 +6,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use super::text::{count, nanos};
+use super::format::{count, nanos};
 
 /// Between two redraws of the table: fast enough to look alive, slow enough to be read.
 const REDRAW: Duration = Duration::from_millis(250);

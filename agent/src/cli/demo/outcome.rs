@@ -9,7 +9,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::application::writer;
-use super::text::{count, nanos};
+use super::format::{count, nanos};
 use crate::journal::Verdict;
 
 /// Version of the JSON object.

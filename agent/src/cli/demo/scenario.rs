@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use thiserror::Error;
 
-use super::DemoArgs;
+use super::args::DemoArgs;
 use super::fleet::{ChildProcess, Fleet, TempDir, latencies};
+use super::format::count;
 use super::keys::Trace;
-use super::peer::{Order, PeerArgs};
+use super::outcome::{Course, Latency, LifeOutcome, Outcome, is_untold};
+use super::protocol::{Order, PeerArgs};
 use super::screen::{Row, Screen, State};
 use super::store::Store;
-use super::text::count;
-use super::verdict::{Course, Latency, LifeOutcome, Outcome, is_untold};
 use crate::journal::{Owed, Verdict};
 
 /// Between two looks at reports, journals and the interrupt flag.

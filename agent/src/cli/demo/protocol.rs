@@ -1,0 +1,186 @@
+//! Interface between the demo's parent process and its peers: arguments, commands, reports and
+//! file names.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// What the parent tells a peer on its command line.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct PeerArgs {
+    /// The peer's name.
+    #[arg(long)]
+    pub(crate) name: String,
+    /// The mesh's name.
+    #[arg(long)]
+    pub(crate) cluster: String,
+    /// Where to listen.
+    #[arg(long)]
+    pub(crate) bind: SocketAddr,
+    /// Another peer's address; none for the first.
+    #[arg(long)]
+    pub(crate) seed: Option<String>,
+    /// How many members there will be.
+    #[arg(long)]
+    pub(crate) peers: usize,
+    /// The demo's directory.
+    #[arg(long)]
+    pub(crate) dir: PathBuf,
+    /// Number of this process in the demo, from 0; names its journals.
+    #[arg(long)]
+    pub(crate) life: u64,
+    /// How many keys there are.
+    #[arg(long)]
+    pub(crate) keys: u32,
+    /// Skew of the key stream.
+    #[arg(long)]
+    pub(crate) zipf: f64,
+    /// Dense trace to use instead.
+    #[arg(long)]
+    pub(crate) trace: Option<PathBuf>,
+    /// Where in the trace to begin.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) trace_offset: usize,
+    /// Records per second to publish.
+    #[arg(long)]
+    pub(crate) rate: u32,
+    /// Seed of the key stream.
+    #[arg(long)]
+    pub(crate) random: u64,
+    /// Bind an address that others reach, without a key: for hosts of a test's own.
+    #[arg(long)]
+    pub(crate) insecure: bool,
+    /// Bytes of socket buffer to ask for.
+    #[arg(long)]
+    pub(crate) socket_buffer: Option<usize>,
+}
+
+/// What a peer says about itself, one line of JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// Where it listens.
+    pub(super) addr: String,
+    /// Members it sees alive, itself included.
+    pub(super) alive: usize,
+    /// When new records began to be owed to it, on the monotonic clock; none before it joined.
+    pub(super) owed_from: Option<u64>,
+    /// Publish calls that returned.
+    pub(super) published: u64,
+    /// Whether it was told to publish and has not finished.
+    pub(super) publishing: bool,
+    /// Cached keys compared with the store after `check`.
+    pub(super) checked: Option<u64>,
+    /// What the store holds where they were stale.
+    pub(super) stale: Vec<u64>,
+    /// Why it can't go on.
+    pub(super) error: Option<String>,
+}
+
+/// What the parent can ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    /// Publish.
+    Start,
+    /// Stop publishing.
+    Stop,
+    /// Compare the cache with the store.
+    Check,
+    /// Leave the mesh and end.
+    Quit,
+}
+
+impl Order {
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Stop => "stop",
+            Self::Check => "check",
+            Self::Quit => "quit",
+        }
+    }
+
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        [Self::Start, Self::Stop, Self::Check, Self::Quit]
+            .into_iter()
+            .find(|order| order.word() == line.trim())
+    }
+}
+
+/// The file names of a demo, known to the parent and to the peers.
+#[derive(Clone, Debug)]
+pub(super) struct Files(pub(super) PathBuf);
+
+impl Files {
+    pub(super) fn published(&self, life: u64) -> PathBuf {
+        self.0.join(format!("{life}.published"))
+    }
+    pub(super) fn applied(&self, life: u64) -> PathBuf {
+        self.0.join(format!("{life}.applied"))
+    }
+    pub(super) fn log(&self, life: u64) -> PathBuf {
+        self.0.join(format!("{life}.log"))
+    }
+    pub(super) fn store(&self) -> PathBuf {
+        self.0.join("store")
+    }
+    pub(super) fn trace(&self) -> PathBuf {
+        self.0.join("trace")
+    }
+
+    /// Removes what an orphaned peer can: its own files, and the rest if it is the last.
+    pub(super) fn abandon(&self, life: u64) {
+        for file in [self.published(life), self.applied(life), self.log(life)] {
+            fs::remove_file(file).ok();
+        }
+        let Ok(left) = fs::read_dir(&self.0) else { return };
+        let shared = [self.store(), self.trace()];
+        if left.flatten().all(|entry| shared.contains(&entry.path())) {
+            for file in shared {
+                fs::remove_file(file).ok();
+            }
+            fs::remove_dir(&self.0).ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::demo::store::Store;
+
+    #[test]
+    fn orders_survive_the_pipe() {
+        for order in [Order::Start, Order::Stop, Order::Check, Order::Quit] {
+            assert_eq!(Order::parse(&format!("{}\n", order.word())), Some(order));
+        }
+        assert_eq!(Order::parse("dance"), None);
+    }
+
+    #[test]
+    fn the_last_orphan_removes_the_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let files = Files(root.path().join("demo"));
+        fs::create_dir(&files.0).unwrap();
+        for life in [0, 1] {
+            fs::write(files.published(life), "").unwrap();
+            fs::write(files.applied(life), "").unwrap();
+        }
+        Store::create(&files.store(), 1).unwrap();
+
+        files.abandon(0);
+        assert!(files.applied(1).exists() && files.store().exists());
+        files.abandon(1);
+        assert!(!files.0.exists());
+    }
+
+    #[test]
+    fn an_orphan_leaves_foreign_files_alone() {
+        let root = tempfile::tempdir().unwrap();
+        let files = Files(root.path().to_owned());
+        fs::write(root.path().join("precious"), "").unwrap();
+        files.abandon(0);
+        assert!(root.path().join("precious").exists());
+    }
+}
