@@ -22,24 +22,8 @@ pub(super) fn hint(key: &str) -> String {
 pub(super) fn closest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // Comparing lengths first keeps a huge input from costing time.
     let similar = names.filter(|name| name.len().abs_diff(typed.len()) <= EDITS_MAX);
-    let (distance, name) = similar.map(|name| (edits(typed, name), name)).min()?;
+    let (distance, name) = similar.map(|name| (strsim::levenshtein(typed, name), name)).min()?;
     (distance <= EDITS_MAX.min(name.len() / 2)).then_some(name)
-}
-
-/// Levenshtein distance, one row at a time. Both words are short: keys, not documents.
-fn edits(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
@@ -47,11 +31,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances() {
-        assert_eq!(edits("", "bind"), 4);
-        assert_eq!(edits("bind", "bind"), 0);
-        assert_eq!(edits("bnid", "bind"), 2);
-        assert_eq!(edits("seeds", "seed"), 1);
+    fn closest_counts_levenshtein_edits() {
+        let matches = |typed, name| closest(typed, [name].into_iter()) == Some(name);
+        assert!(matches("bind", "bind") && matches("seeds", "seed"));
+        assert!(!matches("", "bind"));
+        // A transposition is two edits, and a name of four letters allows two.
+        assert!(matches("bnid", "bind") && !matches("ibdn", "bind"));
     }
 
     #[test]

@@ -127,7 +127,7 @@ impl Application {
 fn key_stream(args: &PeerArgs) -> anyhow::Result<KeyStream> {
     Ok(match &args.trace {
         Some(path) => KeyStream::trace(Trace::reload(path)?, args.trace_offset),
-        None => KeyStream::zipf(args.keys, args.zipf, args.random),
+        None => KeyStream::zipf(args.keys, args.zipf, args.random)?,
     })
 }
 

@@ -11,20 +11,22 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow, bail};
-use weft_proto::rng::Rng;
-
-use super::zipf::Zipf;
+use rand::SeedableRng as _;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand_distr::{Distribution as _, Zipf};
 
 /// Where a peer's keys come from.
 #[derive(Debug)]
 pub(super) enum KeyStream {
-    Zipf { zipf: Zipf, rng: Rng },
+    Zipf { zipf: Zipf<f64>, rng: Xoshiro256PlusPlus },
     Trace { keys: Vec<u32>, next: usize },
 }
 
 impl KeyStream {
-    pub(super) fn zipf(keys: u32, exponent: f64, seed: u64) -> Self {
-        Self::Zipf { zipf: Zipf::new(keys, exponent), rng: Rng::new(seed) }
+    /// Draws key `k` of `0..keys` with probability proportional to `1 / (k + 1)^exponent`.
+    pub(super) fn zipf(keys: u32, exponent: f64, seed: u64) -> anyhow::Result<Self> {
+        let zipf = Zipf::new(f64::from(keys), exponent).map_err(anyhow::Error::msg)?;
+        Ok(Self::Zipf { zipf, rng: Xoshiro256PlusPlus::seed_from_u64(seed) })
     }
 
     /// Repeats `keys`, which must not be empty, from `offset` on.
@@ -35,7 +37,8 @@ impl KeyStream {
 
     pub(super) fn next_key(&mut self) -> u32 {
         match self {
-            Self::Zipf { zipf, rng } => zipf.draw(rng),
+            // A sample is an integer in `1..=keys`, so the cast is exact.
+            Self::Zipf { zipf, rng } => zipf.sample(rng) as u32 - 1,
             Self::Trace { keys, next } => {
                 let key = keys[*next];
                 *next = (*next + 1) % keys.len();
@@ -150,6 +153,53 @@ fn decompress(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Pearson's statistic over the first ranks one by one and the rest in one cell.
+    fn chi_square(keys: u32, exponent: f64, cells: u32) -> f64 {
+        let mut stream = KeyStream::zipf(keys, exponent, 7).unwrap();
+        let draws = 200_000;
+        let mut counts = vec![0_f64; cells as usize + 1];
+        for _ in 0..draws {
+            counts[stream.next_key().min(cells) as usize] += 1.0;
+        }
+        let weights: Vec<f64> = (1..=keys).map(|k| f64::from(k).powf(-exponent)).collect();
+        let total: f64 = weights.iter().sum();
+        let mut expected: Vec<f64> = weights[..cells as usize].to_vec();
+        expected.push(weights[cells as usize..].iter().sum());
+        counts
+            .iter()
+            .zip(&expected)
+            .map(|(count, weight)| {
+                let mean = weight / total * f64::from(draws);
+                (count - mean).powi(2) / mean
+            })
+            .sum()
+    }
+
+    #[test]
+    fn draws_follow_the_weights() {
+        // 50 degrees of freedom: 99.9 % of true samplers stay below 86.7.
+        for exponent in [0.0, 0.5, 0.99, 1.0, 1.2, 2.0] {
+            let statistic = chi_square(1_000, exponent, 50);
+            assert!(statistic < 86.7, "exponent {exponent}: {statistic}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_exponent_would_be_noticed() {
+        let mut stream = KeyStream::zipf(1_000, 0.99, 7).unwrap();
+        let top = (0..200_000).filter(|_| stream.next_key() == 0).count();
+        // 1 / H(1000, 0.99) of the draws is 12.9 %; at 1.1 it would be 17.4 %.
+        assert!((25_000..27_000).contains(&top), "{top}");
+    }
+
+    #[test]
+    fn ranks_stay_in_range_for_any_number_of_keys() {
+        for keys in [1, 2, 3, 10_000_000] {
+            let mut stream = KeyStream::zipf(keys, 0.99, 1).unwrap();
+            assert!((0..10_000).all(|_| stream.next_key() < keys));
+        }
+    }
 
     #[test]
     fn renumbering_keeps_the_pattern() {

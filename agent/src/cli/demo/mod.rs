@@ -16,7 +16,6 @@ pub(super) mod protocol;
 mod scenario;
 mod screen;
 mod store;
-mod zipf;
 
 use std::process::ExitCode;
 use std::sync::Arc;
