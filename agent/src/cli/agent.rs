@@ -6,25 +6,24 @@
 
 use std::convert::Infallible;
 use std::error::Error as _;
-use std::fs;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use tracing::{info, warn};
-use weft::{DEFAULT_PORT, Gateway, GatewayError, Key, Mesh, MeshBuilder, Multicast, StartError};
+use weft::{GatewayError, Key, Mesh, StartError};
 
-use super::agent_args::AgentArgs;
-use super::exit::{AGENT, CONFIG, Failure};
+use super::exit::{AGENT, CONFIG, EXIT_CODES_HELP, Failure};
 use super::notify::notify;
 use super::shutdown::{Stop, shut_down};
 use super::signals::Signals;
 use super::snapshot_dir;
 use crate::config::{
-    AgentConfig, ConfigError, HttpListen, LinkKeys, MulticastConfig, NameConfig, read_keys,
+    AgentConfig, ConfigError, HttpListen, LinkKeys, SettingArgs, load_with_flags, read_keys,
     read_link_keys,
 };
 use crate::http::types::{encryption_word, multicast_words};
-use crate::http::{Admin, BearerToken, Listeners, Namespaces, router, serve};
+use crate::http::{Admin, BearerToken, Listeners, Namespaces, announce_replicas, router, serve};
 use crate::telemetry::logs;
 
 /// A watcher that reads takes far less to hear that the agent leaves.
@@ -32,8 +31,34 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 /// Long enough for gateways that start with this agent to find their ways.
 const SCOPES_CHECKED_EVERY: Duration = Duration::from_secs(60);
 
+/// Run a peer until SIGTERM or SIGINT.
+///
+/// The peer joins the mesh through its seeds or by multicast, and retries the seeds indefinitely.
+/// On SIGTERM or SIGINT it leaves gracefully, waiting up to two seconds for another peer to confirm
+/// its last records. A second signal skips that wait. The exit code is not 0 if replicated values
+/// could not be saved to --replicated-dir.
+///
+/// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT) and a key in the
+/// configuration file. Flags override the environment, which overrides the file. Repeatable options
+/// also take comma-separated lists; write \, for a comma within an item.
+#[derive(Debug, Args)]
+#[command(after_long_help = format!(
+    "Examples:
+  weft agent --name a
+  weft agent --name b --bind 127.0.0.1:7947 --seed 127.0.0.1:7946 --http 127.0.0.1:7981
+  weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946
+  weft agent --replicated carts --replicated-dir /var/lib/weft
+  weft agent --config /etc/weft/weft.toml
+
+{EXIT_CODES_HELP}"
+))]
+pub(super) struct AgentArgs {
+    #[command(flatten)]
+    settings: SettingArgs,
+}
+
 pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
-    let config = args.settings.load()?;
+    let config = load_with_flags(&args.settings)?;
     // All files are read here, where a signal still ends the process at once: who knows how long a
     // file system takes.
     let (keys, link_keys, token) = read_secrets(&config)?;
@@ -57,8 +82,8 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
 pub(super) fn read_secrets(
     config: &AgentConfig,
 ) -> Result<(Vec<Key>, LinkKeys, Option<BearerToken>), ConfigError> {
-    let keys = read_keys(config)?;
-    let link_keys = read_link_keys(config, keys.first())?;
+    let keys = read_keys(&config.keys)?;
+    let link_keys = read_link_keys(&config.link_key, &config.links.value, keys.first())?;
     Ok((keys, link_keys, config.http_token.read(BearerToken::new)?))
 }
 
@@ -139,20 +164,7 @@ async fn connect(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> Gatewa
     if config.links.value.is_empty() {
         return std::future::pending().await;
     }
-    let mut gateway = Gateway::builder(admin.mesh()).carry(config.carries.value.iter().cloned());
-    gateway = gateway.source_lag(config.source_lag.value);
-    for link in &config.links.value {
-        let (region, addr) = link.split_once('=').unwrap_or((link, ""));
-        gateway =
-            keys.of(region).into_iter().fold(gateway, |one, key| one.link(region, key.clone()));
-        if !addr.is_empty() {
-            gateway = gateway.dial(region, addr);
-        }
-    }
-    if let Some(addr) = config.gateway.value {
-        gateway = gateway.listen(addr);
-    }
-    match gateway.start().await {
+    match config.gateway_builder(admin.mesh(), keys).start().await {
         Ok(gateway) => {
             info!(listens = ?gateway.addr(), links = ?config.links.value, "gateway started");
             admin.show_gateway(gateway);
@@ -171,7 +183,8 @@ async fn open(config: &AgentConfig, keys: Vec<Key>) -> Result<(Option<Listeners>
             Some(opened.map_err(|error| failed(error + "; see --http"))?)
         }
     };
-    let mesh = builder(config, keys).start().await.map_err(|error| start_failure(&error))?;
+    let builder = announce_replicas(config.mesh_builder(keys), &config.replicated.value);
+    let mesh = builder.start().await.map_err(|error| start_failure(&error))?;
     Ok((listeners, mesh))
 }
 
@@ -186,56 +199,6 @@ fn start_failure(error: &StartError) -> Failure {
         _ => AGENT,
     };
     Failure::new(code, error.to_string())
-}
-
-fn builder(config: &AgentConfig, keys: Vec<Key>) -> MeshBuilder {
-    let mut builder = Mesh::builder(config.cluster.value.as_str())
-        .bind(config.bind.value)
-        .region(config.region.value.as_str())
-        .zone(config.zone.value.as_str())
-        .min_members(config.min_members.value)
-        .insecure(config.insecure.value)
-        .horizon_policy(config.horizon.value);
-    if config.separate_regions.value {
-        builder = builder.separate_regions();
-    }
-    for scope in config.scopes() {
-        builder = builder.scope(scope);
-    }
-    for key in keys {
-        builder = builder.key(key);
-    }
-    if let Some(name) = name(config) {
-        builder = builder.name(name);
-    }
-    if let Some(addr) = config.advertise.value {
-        builder = builder.advertise(addr);
-    }
-    for seed in &config.seeds.value {
-        builder = builder.seed(seed.as_str());
-    }
-    if let MulticastConfig::Group(group) = config.multicast.value {
-        let interfaces = config.multicast_interfaces.value.clone();
-        builder = builder.multicast(Multicast { group, interfaces });
-    }
-    crate::http::announce_replicas(builder, &config.replicated.value)
-}
-
-/// The given name, or one that is the same after a restart, since the others know this peer's
-/// past by it. With a port chosen by the system nothing stays the same: the mesh makes a name up.
-fn name(config: &AgentConfig) -> Option<String> {
-    if let NameConfig::Given(name) = &config.name.value {
-        return Some(name.to_string());
-    }
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    let host = host.trim();
-    let name = match config.bind.value.port() {
-        0 => return None,
-        DEFAULT_PORT => host.to_owned(),
-        port => format!("{host}-{port}"),
-    };
-    // An odd host name is no reason not to start.
-    weft_proto::id::PeerName::new(&name).ok().map(|name| name.to_string())
 }
 
 /// One line that says who and where, and one for each door left open on purpose.

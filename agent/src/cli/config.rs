@@ -8,10 +8,12 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::agent::read_secrets;
-use super::agent_args::{SettingArgs, environment};
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output;
-use crate::config::{check_paths, misspelt_variables, print};
+use crate::config::{
+    SettingArgs, check_paths, load_file, load_with_flags, misspelt_variables, print,
+    process_environment,
+};
 
 /// Print or validate an agent's configuration.
 #[derive(Debug, Args)]
@@ -61,7 +63,7 @@ enum ConfigCommand {
 pub(super) fn run(args: &ConfigArgs) -> Result<ExitCode, Failure> {
     match &args.command {
         ConfigCommand::Print { origin, settings } => {
-            let config = settings.load()?;
+            let config = load_with_flags(settings)?;
             warn(&config.warnings);
             // These are not failures: the files may belong to another user or host.
             if let Err(error) = read_secrets(&config) {
@@ -71,7 +73,7 @@ pub(super) fn run(args: &ConfigArgs) -> Result<ExitCode, Failure> {
             output::write(&print(&config, *origin))
         }
         ConfigCommand::Check { file } => {
-            let config = SettingArgs::load_file(file)?;
+            let config = load_file(file)?;
             warn(&config.warnings);
             read_secrets(&config)?;
             warn(check_paths(&config)?);
@@ -82,7 +84,7 @@ pub(super) fn run(args: &ConfigArgs) -> Result<ExitCode, Failure> {
 
 /// Warns about variables such as `WEFT_AGNET`, for commands that load no agent configuration.
 pub(super) fn warn_of_misspelt_variables() {
-    warn(misspelt_variables(environment()));
+    warn(misspelt_variables(process_environment()));
 }
 
 fn warn(warnings: impl IntoIterator<Item = impl Display>) {

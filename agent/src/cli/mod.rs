@@ -6,7 +6,6 @@
 
 mod about;
 mod agent;
-mod agent_args;
 mod check;
 mod client;
 mod config;
@@ -70,7 +69,7 @@ struct Cli {
 // Help text comes from the argument structs. A doc comment on a variant would replace it.
 #[derive(Debug, Subcommand)]
 enum Command {
-    Agent(Box<agent_args::AgentArgs>),
+    Agent(Box<agent::AgentArgs>),
     Demo(demo::DemoArgs),
     Members(members::MembersArgs),
     Status(status::StatusArgs),

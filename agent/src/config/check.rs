@@ -6,8 +6,8 @@ use std::path::Path;
 
 use weft::SeedSpec;
 
-use super::agent::AgentConfig;
 use super::error::ConfigError;
+use super::settings::AgentConfig;
 
 /// Checks that seed files are readable and valid, and that snapshots can be written.
 ///

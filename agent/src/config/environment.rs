@@ -5,9 +5,9 @@
 use weft::text::{excerpt, list, trim};
 
 use super::error::ConfigError;
-use super::layer::{Layer, Raw, SettingSource};
-use super::setting::{Setting, Shape};
-use super::{suggest, value};
+use super::layer::{Layer, Raw};
+use super::schema::{SettingSource, Shape};
+use super::{settings, suggest, value};
 
 const PREFIX: &str = "WEFT_";
 /// Variables that the command line reads, in addition to the settings.
@@ -25,7 +25,7 @@ pub(super) fn read(
             }));
         }
         let text = trim(&text);
-        let setting = Setting::from_variable(&variable);
+        let setting = settings::from_variable(&variable);
         let Some(setting) = setting.filter(|_| !text.is_empty()) else { continue };
         let origin = SettingSource::Environment(variable);
         if let Some(alias) = setting.alias_variable()
@@ -35,7 +35,7 @@ pub(super) fn read(
             let problem = format!("{primary} and {alias} are the same setting: unset {alias}");
             return Err(ConfigError::BadValue { origin, problem });
         }
-        let raw = match setting.shape() {
+        let raw = match setting.shape {
             Shape::Text | Shape::Number => Raw::Text(text.to_owned()),
             Shape::List => Raw::List(list::split(text)),
             Shape::Switch => match value::switch(text) {
@@ -65,12 +65,12 @@ fn is_unknown(name: &str, text: &str) -> bool {
         && !trim(text).is_empty()
         && !is_service_link
         && !COMMAND_VARIABLES.contains(&name)
-        && Setting::from_variable(name).is_none()
+        && settings::from_variable(name).is_none()
 }
 
 fn misspelling(name: &str) -> Option<String> {
-    let settings = Setting::ALL.into_iter().flat_map(|s| [Some(s.variable()), s.alias_variable()]);
-    let known: Vec<_> = settings.flatten().chain(COMMAND_VARIABLES.map(str::to_owned)).collect();
+    let variables = settings::all().flat_map(|s| [Some(s.variable()), s.alias_variable()]);
+    let known: Vec<_> = variables.flatten().chain(COMMAND_VARIABLES.map(str::to_owned)).collect();
     let known = || known.iter().map(|variable| &variable[PREFIX.len()..]);
     let typed = name[PREFIX.len()..].to_ascii_uppercase().replace('-', "_");
     // A name can also have a word too many (`BIND_ADDR`) or too few (`TOKEN_FILE`).

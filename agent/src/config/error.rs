@@ -2,8 +2,7 @@
 
 use weft::text::excerpt;
 
-use super::layer::SettingSource;
-use super::setting::Setting;
+use super::schema::{Setting, SettingSource};
 
 /// The characters kept at each end of a long message: enough for the place and the remedy.
 const END_CHARS_MAX: usize = 300;

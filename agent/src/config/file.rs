@@ -10,10 +10,10 @@ use weft::file::read_text;
 use weft::text::{excerpt, list};
 
 use super::error::ConfigError;
-use super::layer::{Layer, Raw, SettingSource};
+use super::layer::{Layer, Raw};
 use super::path::expand_home;
-use super::setting::{Setting, Shape};
-use super::suggest;
+use super::schema::{Setting, SettingSource, Shape};
+use super::{settings, suggest};
 
 /// A configuration is a page, not a database; anything larger is the wrong file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -42,14 +42,14 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
     for (key, value) in entries {
         let line = line_of(text, key.span().start);
         let path = path.to_owned();
-        let Some(setting) = Setting::from_key(key.get_ref()) else {
+        let Some(setting) = settings::from_key(key.get_ref()) else {
             let key = key.get_ref().to_string();
             let hint = suggest::hint(&key);
             return Err(ConfigError::UnknownKey { path, line, key, hint });
         };
         let origin = SettingSource::File { path, line };
         // TOML rejects duplicate keys, so an earlier value can only come from the other spelling.
-        if let Some(alias) = setting.alias()
+        if let Some(alias) = setting.alias
             && layer.get(setting).is_some()
         {
             let problem = format!("{setting} and {alias} are the same setting: remove {alias}");
@@ -57,7 +57,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
         }
         let raw = shaped(setting, value, &origin)?;
         if let (DeValue::Array(_), Raw::List(items)) = (value.get_ref(), &raw)
-            && !matches!(setting, Setting::Scope | Setting::Seed)
+            && !matches!(setting, settings::SCOPE | settings::SEED)
             && let Some(item) = items.iter().find(|item| item.contains(','))
         {
             layer.warnings.push(format!(
@@ -83,7 +83,7 @@ fn shaped(
         found: described(found),
     };
     let value = value.get_ref();
-    match (setting.shape(), value) {
+    match (setting.shape, value) {
         (Shape::Text, DeValue::String(text)) => Ok(Raw::Text(text.to_string())),
         (Shape::Number, DeValue::Integer(number)) => Ok(Raw::Text(number.to_string())),
         (Shape::Switch, DeValue::Boolean(on)) => Ok(Raw::Switch(*on)),

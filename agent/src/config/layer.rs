@@ -1,43 +1,11 @@
 //! Configuration layer: the unvalidated settings from one source, each with its origin.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use weft::text::list;
 
 use super::error::ConfigError;
-use super::setting::Setting;
-
-/// Who set a value: `weft config print --origin` shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SettingSource {
-    /// Nobody: the program's own choice.
-    Default,
-    /// A line of a file, numbered from 1.
-    File { path: String, line: usize },
-    /// An environment variable.
-    Environment(String),
-    /// A flag on the command line.
-    Flag(Setting),
-}
-
-impl fmt::Display for SettingSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File { path, line } => write!(f, "{path}:{line}"),
-            Self::Environment(variable) => f.write_str(variable),
-            Self::Flag(setting) => write!(f, "--{setting}"),
-        }
-    }
-}
-
-/// A checked value and who set it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sourced<T> {
-    pub(crate) value: T,
-    pub(crate) origin: SettingSource,
-}
+use super::schema::{Setting, SettingSource, Sourced};
 
 /// A value before its meaning is checked; its shape is already the setting's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,11 +41,22 @@ impl Layer {
         setting: Setting,
         values: &[String],
     ) -> Result<(), ConfigError> {
+        self.flag_list_with(setting, values, |_| false)
+    }
+
+    /// Like [`flag_list`](Self::flag_list), but keeps an occurrence in one piece if `is_one_item`
+    /// returns true for its comma-separated parts.
+    pub(crate) fn flag_list_with(
+        &mut self,
+        setting: Setting,
+        values: &[String],
+        is_one_item: impl Fn(&[String]) -> bool,
+    ) -> Result<(), ConfigError> {
         let origin = SettingSource::Flag(setting);
         let mut all = Vec::new();
         for value in values {
             match list::split_all(&[value]) {
-                Ok(items) if is_one_item(setting, &items) => all.push(value.clone()),
+                Ok(items) if is_one_item(&items) => all.push(value.clone()),
                 Ok(items) => all.extend(items),
                 Err(error) => {
                     return Err(ConfigError::BadValue { origin, problem: error.to_string() });
@@ -99,16 +78,5 @@ impl Layer {
 
     pub(crate) fn get(&self, setting: Setting) -> Option<&Sourced<Raw>> {
         self.values.get(&setting)
-    }
-}
-
-/// Detects an unescaped comma inside a scope's pattern or a seed file's path, which earlier releases
-/// accepted in flags. The parts cannot be a list, because one lacks a character that all items have.
-fn is_one_item(setting: Setting, parts: &[String]) -> bool {
-    let one_lacks = |required| parts.len() > 1 && parts.iter().any(|part| !part.contains(required));
-    match setting {
-        Setting::Scope => one_lacks('='),
-        Setting::Seed => one_lacks(':') && parts[0].starts_with("file:"),
-        _ => false,
     }
 }

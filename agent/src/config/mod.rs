@@ -1,6 +1,6 @@
 //! Layered agent configuration.
 //!
-//! [`load`] merges flags, `WEFT_*` environment variables, a TOML file and the defaults, in that
+//! [`load_with_flags`] merges flags, `WEFT_*` environment variables, a TOML file and the defaults, in that
 //! order of precedence, into an [`AgentConfig`] that records the origin of each value. Validation
 //! runs after the merge, so a mistake gives the same message and exit code from any source.
 //!
@@ -8,7 +8,6 @@
 //! no sockets and resolves no names, so host-specific problems (a port in use, an unknown
 //! interface) are reported when the agent starts.
 
-mod agent;
 mod check;
 pub(crate) mod duration;
 mod environment;
@@ -17,33 +16,57 @@ mod file;
 mod layer;
 mod path;
 mod print;
+mod resolver;
+mod schema;
 mod secret;
-mod setting;
+mod settings;
 mod suggest;
+mod validate;
 mod value;
 
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-pub(crate) use self::agent::{AgentConfig, HttpListen, MulticastConfig, NameConfig};
 pub(crate) use self::check::check_paths;
 pub(crate) use self::environment::misspelt_variables;
 pub(crate) use self::error::ConfigError;
-pub(crate) use self::layer::Layer;
-pub(crate) use self::print::print;
+use self::layer::Layer;
 pub(crate) use self::secret::{
     LinkKeys, Secret, parse_keys, read_keys, read_link_keys, read_secret, secret_file_name,
 };
-pub(crate) use self::setting::Setting;
-pub(crate) use self::value::switch;
+pub(crate) use self::settings::{AgentConfig, SettingArgs, print};
+pub(crate) use self::value::HttpListen;
+
+/// Names the configuration file when no flag does.
+const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
+
+/// Loads the configuration from `flags`, the process environment and the file that either names.
+pub(crate) fn load_with_flags(flags: &SettingArgs) -> Result<AgentConfig, ConfigError> {
+    let named = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
+    let file = flags.config.clone().or_else(|| named.map(PathBuf::from));
+    load(&flags.layer()?, process_environment(), file.as_deref())
+}
+
+/// Loads the configuration from `file` alone, ignoring the environment.
+pub(crate) fn load_file(file: &Path) -> Result<AgentConfig, ConfigError> {
+    load(&Layer::default(), [], Some(file))
+}
+
+/// The environment as text. A variable that isn't UTF-8 keeps its place, so that one of ours is
+/// refused for its value and not overlooked.
+pub(crate) fn process_environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().map(|(name, value)| {
+        (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+    })
+}
 
 /// Fuzz target: parses any bytes as a configuration file and as a key file.
 pub(crate) fn check_text(bytes: &[u8]) {
     let text = weft::text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
     let layer = file::parse("weft.toml", &text);
-    let refused = layer.and_then(|layer| AgentConfig::resolve(&[&layer])).err();
+    let refused = layer.and_then(|layer| resolve(&[&layer])).err();
     let said = refused.map_or_else(String::new, |error| error.to_string());
     assert!(!said.contains('\n'), "one line: {said}");
     let _ = parse_keys(&text);
@@ -53,12 +76,20 @@ pub(crate) fn check_text(bytes: &[u8]) {
 ///
 /// # Errors
 /// The first thing found wrong, as one line that names the place.
-pub(crate) fn load(
+fn load(
     flags: &Layer,
     environment: impl IntoIterator<Item = (String, String)>,
     file: Option<&Path>,
 ) -> Result<AgentConfig, ConfigError> {
     let environment = environment::read(environment)?;
     let file = file.map_or_else(|| Ok(Layer::default()), file::read)?;
-    AgentConfig::resolve(&[flags, &environment, &file])
+    resolve(&[flags, &environment, &file])
+}
+
+/// Merges `layers`, highest precedence first, and validates the result.
+fn resolve(layers: &[&Layer]) -> Result<AgentConfig, ConfigError> {
+    let mut config = AgentConfig::from_layers(layers)?;
+    let warnings = validate::validate(&config)?;
+    config.warnings.extend(warnings);
+    Ok(config)
 }

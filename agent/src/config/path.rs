@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::layer::SettingSource;
+use super::schema::SettingSource;
 
 /// `PATH_MAX` on Linux. It also bounds the messages that contain a path.
 const PATH_BYTES_MAX: usize = 4096;

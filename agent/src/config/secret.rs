@@ -14,10 +14,9 @@ use weft_proto::id::Label;
 use weft_proto::key::Keyring;
 use zeroize::Zeroizing;
 
-use super::agent::AgentConfig;
 use super::error::ConfigError;
-use super::layer::Sourced;
 use super::path::expand_home;
+use super::schema::Sourced;
 
 /// A few keys with remarks; anything larger is the wrong file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -85,14 +84,14 @@ impl Sourced<SecretConfig> {
 }
 
 /// The keys that the configuration names, the one that closes packets first; none in the clear.
-pub(crate) fn read_keys(config: &AgentConfig) -> Result<Vec<Key>, ConfigError> {
+pub(crate) fn read_keys(secret: &Sourced<SecretConfig>) -> Result<Vec<Key>, ConfigError> {
     let ring = |text: &str| {
         let keys = parse_keys(text)?;
         // A key twice, or too many.
         Keyring::new(keys.clone()).map_err(|error| error.to_string())?;
         Ok(keys)
     };
-    Ok(config.keys.read(ring)?.unwrap_or_default())
+    Ok(secret.read(ring)?.unwrap_or_default())
 }
 
 /// Parses one key per line, skipping blank lines and `#` comments.
@@ -149,27 +148,28 @@ impl LinkKeys {
 
 /// The keys of links, the mesh's own one where the configuration names none. Each link has one.
 pub(crate) fn read_link_keys(
-    config: &AgentConfig,
+    secret: &Sourced<SecretConfig>,
+    links: &[String],
     of_mesh: Option<&Key>,
 ) -> Result<LinkKeys, ConfigError> {
-    let read = config.link_key.read(LinkKeys::parse)?;
+    let read = secret.read(LinkKeys::parse)?;
     let keys = read.unwrap_or_else(|| LinkKeys { usual: of_mesh.cloned(), ..LinkKeys::default() });
-    let regions = config.links.value.iter().map(|link| link.split('=').next().unwrap_or_default());
+    let regions = links.iter().map(|link| link.split('=').next().unwrap_or_default());
     if let Some(region) = regions.into_iter().find(|region| keys.of(region).is_none()) {
         let problem = format!("no key for the link to {region:?}: add one to the link key file");
-        return Err(ConfigError::BadValue { origin: config.link_key.origin.clone(), problem });
+        return Err(ConfigError::BadValue { origin: secret.origin.clone(), problem });
     }
     Ok(keys)
 }
 
 /// Detects an entry such as `US KEY` or `us: KEY`, which leaves the link to `us` on the default key.
-pub(super) fn link_key_warning(config: &AgentConfig) -> Option<String> {
-    let keys = config.link_key.read(LinkKeys::parse).ok()??;
+pub(super) fn link_key_warning(secret: &Sourced<SecretConfig>, links: &[String]) -> Option<String> {
+    let keys = secret.read(LinkKeys::parse).ok()??;
     let plain = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_lowercase();
-    let regions = config.links.value.iter().filter_map(|link| link.split('=').next());
+    let regions = links.iter().filter_map(|link| link.split('=').next());
     regions.filter(|region| !keys.by_region.contains_key(*region)).find_map(|region| {
         let entry = keys.by_region.keys().find(|entry| plain(entry) == plain(region))?;
-        let origin = &config.link_key.origin;
+        let origin = &secret.origin;
         Some(format!("{origin}: the key for {entry:?} is not used; did you mean {region:?}?"))
     })
 }

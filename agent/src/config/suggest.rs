@@ -1,6 +1,6 @@
 //! "Did you mean" suggestions for unknown keys, by edit distance.
 
-use super::setting::Setting;
+use super::settings;
 
 /// Further apart than this, a suggestion would be a guess and not a help.
 const EDITS_MAX: usize = 3;
@@ -10,11 +10,14 @@ const EDITS_MAX: usize = 3;
 pub(super) fn hint(key: &str) -> String {
     // Underscores are the commonest slip; they don't count as an edit.
     let typed = key.to_ascii_lowercase().replace('_', "-");
-    let known = || Setting::ALL.into_iter().filter(|setting| !setting.is_secret());
-    let names = known().flat_map(|setting| [Some(setting.key()), setting.alias()]).flatten();
-    match closest(&typed, names).and_then(Setting::from_key) {
+    let known = || settings::all().filter(|setting| !setting.is_secret);
+    let names = known().flat_map(|setting| [Some(setting.key), setting.alias]).flatten();
+    match closest(&typed, names).and_then(settings::from_key) {
         Some(setting) => format!("did you mean \"{setting}\"?"),
-        None => format!("known keys: {}", known().map(Setting::key).collect::<Vec<_>>().join(", ")),
+        None => format!(
+            "known keys: {}",
+            known().map(|setting| setting.key).collect::<Vec<_>>().join(", ")
+        ),
     }
 }
 

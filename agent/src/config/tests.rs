@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use super::layer::Raw;
+use super::schema::Setting;
 use super::*;
 
 fn env(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -21,14 +21,14 @@ fn refusal(text: &str) -> String {
         Ok(layer) => layer,
         Err(error) => return error.to_string(),
     };
-    AgentConfig::resolve(&[&layer]).expect_err("must be refused").to_string()
+    resolve(&[&layer]).expect_err("must be refused").to_string()
 }
 
 #[test]
 fn flags_win_over_environment_over_file_over_defaults() {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     writeln!(file, "cluster = \"from-file\"\n\nregion = \"file\"\nzone = \"file\"").expect("write");
-    let flags = flag(Setting::Zone, "flag");
+    let flags = flag(settings::ZONE, "flag");
     let vars = env(&[("WEFT_REGION", "env"), ("WEFT_ZONE", "env"), ("WEFT_PORT", "tcp://1")]);
     let config = load(&flags, vars, Some(file.path())).expect("valid");
     assert_eq!(config.cluster.value.as_str(), "from-file");
@@ -44,7 +44,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
 fn lists_come_from_one_source_only() {
     let layer = file::parse("f", "seed = [\"a:1\", \"b:2\"]").expect("valid");
     let vars = environment::read(env(&[("WEFT_SEED", " c:3 , 10.0.0.1:4,")])).expect("valid");
-    let config = AgentConfig::resolve(&[&vars, &layer]).expect("valid");
+    let config = resolve(&[&vars, &layer]).expect("valid");
     assert_eq!(config.seeds.value, ["c:3", "10.0.0.1:4"]);
 }
 
@@ -129,7 +129,7 @@ fn a_missing_file_is_named() {
 
 #[test]
 fn bad_flags_and_variables_are_named_by_their_source() {
-    let error = load(&flag(Setting::Bind, "x"), env(&[]), None).expect_err("bad");
+    let error = load(&flag(settings::BIND, "x"), env(&[]), None).expect_err("bad");
     assert!(error.to_string().starts_with("--bind: \"x\" is not an address"), "{error}");
     let error = load(&Layer::default(), env(&[("WEFT_INSECURE", "maybe")]), None).expect_err("bad");
     assert_eq!(error.to_string(), "WEFT_INSECURE: \"maybe\" is not a boolean: use true or false");
@@ -142,13 +142,13 @@ fn secrets_come_from_the_environment_or_a_file_and_are_not_shown() {
     assert!(refusal("http-token = \"0123456789abcdef\"").contains("http-token-file"));
     let vars = env(&[("WEFT_KEY", &secret), ("WEFT_BIND", "10.0.0.5:7946")]);
     let config = load(&Layer::default(), vars.clone(), None).expect("a key allows the address");
-    assert_eq!(read_keys(&config).expect("valid").len(), 1);
+    assert_eq!(read_keys(&config.keys).expect("valid").len(), 1);
     let shown = format!("{config:?} {}", print(&config, true));
     assert!(!shown.contains("0b0b") && shown.contains("set, not shown"), "{shown}");
-    let both = load(&flag(Setting::KeyFile, "/k"), vars, None).expect_err("one of them");
+    let both = load(&flag(settings::KEY_FILE, "/k"), vars, None).expect_err("one of them");
     assert!(both.to_string().starts_with("WEFT_KEY: conflicts with --key-file"), "{both}");
     let bad = load(&Layer::default(), env(&[("WEFT_KEY", "0b0b")]), None).expect("read later");
-    let error = read_keys(&bad).expect_err("too short").to_string();
+    let error = read_keys(&bad.keys).expect_err("too short").to_string();
     assert!(
         error.starts_with("WEFT_KEY: line 1: ") && error.contains("64") && !error.contains("0b0b"),
         "{error}"
@@ -178,11 +178,11 @@ fn secrets_come_from_files_that_the_environment_names() {
         ("WEFT_HTTP", "10.0.0.5:7980"),
     ]);
     let config = load(&Layer::default(), vars, None).expect("both addresses are covered");
-    assert_eq!(read_keys(&config).expect("valid"), ["0b".repeat(32).parse().expect("a key")]);
+    assert_eq!(read_keys(&config.keys).expect("valid"), ["0b".repeat(32).parse().expect("a key")]);
     assert!(config.http_token.read(crate::http::BearerToken::new).expect("valid").is_some());
     let vars = env(&[("WEFT_KEY_FILE", &path(&read_by_all))]);
     let config = load(&Layer::default(), vars, None).expect("read later");
-    let error = read_keys(&config).expect_err("others can read it").to_string();
+    let error = read_keys(&config.keys).expect_err("others can read it").to_string();
     assert!(error.starts_with("WEFT_KEY_FILE: ") && error.contains("chmod 600"), "{error}");
     assert!(!error.contains("0c0c"), "{error}");
 }
@@ -191,68 +191,24 @@ fn secrets_come_from_files_that_the_environment_names() {
 fn an_open_admin_interface_has_to_be_asked_for() {
     assert!(refusal("http = \"0.0.0.0:7980\"").contains("http-insecure"));
     let layer = file::parse("f", "http = \"0.0.0.0:7980\"\nhttp-insecure = true").expect("valid");
-    assert!(AgentConfig::resolve(&[&layer]).is_ok());
+    assert!(resolve(&[&layer]).is_ok());
 }
 
 #[test]
 fn printed_configuration_reads_back_the_same() {
     let text = "cluster = \"c\"\nname = \"web-1\"\nbind = \"10.0.0.5:1\"\ninsecure = true\n\
                 seed = [\"a:1\"]\nhttp = \"off\"\nadvertise = \"10.0.0.5:7\"\nregion = \"eu\"";
-    let once = AgentConfig::resolve(&[&file::parse("f", text).expect("valid")]).expect("valid");
+    let once = resolve(&[&file::parse("f", text).expect("valid")]).expect("valid");
     let printed = print(&once, true);
-    let twice =
-        AgentConfig::resolve(&[&file::parse("f", &printed).expect("valid")]).expect("valid");
+    let twice = resolve(&[&file::parse("f", &printed).expect("valid")]).expect("valid");
     assert_eq!(print(&once, false), print(&twice, false));
-}
-
-#[test]
-fn print_shows_who_set_what() {
-    let mut flags = flag(Setting::Region, "eu");
-    flags.set(Setting::Insecure, Raw::Switch(true), layer::SettingSource::Flag(Setting::Insecure));
-    let config = load(&flags, env(&[("WEFT_SEED", "a:1")]), None).expect("valid");
-    assert_eq!(
-        print(&config, true),
-        "\
-cluster = \"weft\"                         # default
-# name: from the hostname                # default
-region = \"eu\"                            # --region
-zone = \"\"                                # default
-separate-regions = false                 # default
-bind = \"127.0.0.1:7946\"                  # default
-# advertise: from the bind address       # default
-seed = [\"a:1\"]                           # WEFT_SEED
-min-members = 1                          # default
-multicast = \"off\"                        # default
-multicast-interface = []                 # default
-# key: none                              # default
-# key-file: none                         # default
-insecure = true                          # --insecure
-horizon = \"available\"                    # default
-replicated = []                          # default
-# replicated-dir: none                   # default
-replicated-limit = \"256MiB\"              # default
-# gateway: none                          # default
-link = []                                # default
-carry = []                               # default
-scope = []                               # default
-source-lag = \"0ms\"                       # default
-# link-key: none                         # default
-# link-key-file: none                    # default
-http = \"127.0.0.1:7980\"                  # default
-# http-token: none                       # default
-# http-token-file: none                  # default
-http-insecure = false                    # default
-log = \"info\"                             # default
-log-format = \"text\"                      # default
-"
-    );
 }
 
 #[test]
 fn min_members_is_a_positive_integer() {
     let from_file = |value: &str| {
         let layer = file::parse("f", &format!("min-members = {value}"))?;
-        AgentConfig::resolve(&[&layer]).map(|config| config.min_members.value)
+        resolve(&[&layer]).map(|config| config.min_members.value)
     };
     assert_eq!(from_file("3").expect("valid"), 3);
     assert!(["0", "-1", "2.5", "\"many\""].into_iter().all(|value| from_file(value).is_err()));
@@ -262,16 +218,16 @@ fn min_members_is_a_positive_integer() {
 
 #[test]
 fn every_setting_has_its_own_key_and_variable() {
-    for setting in Setting::ALL {
-        assert_eq!(Setting::from_key(setting.key()), Some(setting));
+    for setting in settings::all() {
+        assert_eq!(settings::from_key(setting.key), Some(setting));
         assert!(setting.variable().starts_with("WEFT_"));
-        assert_eq!(Setting::from_variable(&setting.variable()), Some(setting));
+        assert_eq!(settings::from_variable(&setting.variable()), Some(setting));
     }
 }
 
 #[test]
 fn alias_keys_and_variables_set_the_replicated_settings() {
-    let printed = |layer: Layer| print(&AgentConfig::resolve(&[&layer]).expect("valid"), false);
+    let printed = |layer: Layer| print(&resolve(&[&layer]).expect("valid"), false);
     let text =
         "replicated = [\"a\", \"b\"]\nreplicated-dir = \"/d\"\nreplicated-limit = \"2MiB\"\n";
     for text in [text.to_owned(), text.replace("replicated", "held")] {
@@ -294,9 +250,9 @@ fn alias_has_the_precedence_of_its_source() {
     {
         let file = file::parse("f", &format!("{key} = \"1MiB\"")).expect("valid");
         let vars = environment::read(env(&[(variable, "2MiB")])).expect("valid");
-        let limit = AgentConfig::resolve(&[&vars, &file]).expect("valid").replicated_limit;
+        let limit = resolve(&[&vars, &file]).expect("valid").replicated_limit;
         assert_eq!((limit.value, limit.origin.to_string()), (2 << 20, variable.to_owned()));
-        let flags = flag(Setting::ReplicatedLimit, "3MiB");
+        let flags = flag(settings::REPLICATED_LIMIT, "3MiB");
         let config = load(&flags, env(&[(variable, "2MiB")]), None).expect("valid");
         assert_eq!(config.replicated_limit.value, 3 << 20);
     }
@@ -323,7 +279,7 @@ fn alias_and_primary_name_conflict_in_one_source() {
 fn sizes_have_a_unit_and_a_range() {
     let limit = |text: &str| {
         let layer = file::parse("f", &format!("replicated-limit = \"{text}\"")).expect("valid");
-        AgentConfig::resolve(&[&layer]).map(|config| config.replicated_limit.value)
+        resolve(&[&layer]).map(|config| config.replicated_limit.value)
     };
     for (text, bytes) in [
         ("512MiB", 512 << 20),

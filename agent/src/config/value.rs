@@ -1,12 +1,47 @@
 //! Parsers for setting values. The caller prefixes each error with the origin of the value.
 
+use std::fmt;
 use std::net::SocketAddr;
 
-use weft::text::{excerpt, trim};
+use weft::text::{excerpt, list, trim};
+use weft::{HorizonPolicy, Scope};
+use weft_proto::id::{Label, Namespace};
 
 const MIB: u64 = 1 << 20;
 /// 1 MB to 1 TiB.
 const SIZE_RANGE: std::ops::RangeInclusive<u64> = 1_000_000..=1 << 40;
+
+/// The multicast carrier.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MulticastConfig {
+    Off,
+    Group(SocketAddr),
+}
+
+impl fmt::Display for MulticastConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Off => f.write_str("off"),
+            Self::Group(addr) => write!(f, "{addr}"),
+        }
+    }
+}
+
+/// The admin interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HttpListen {
+    Off,
+    At(SocketAddr),
+}
+
+impl fmt::Display for HttpListen {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Off => f.write_str("off"),
+            Self::At(addr) => write!(f, "{addr}"),
+        }
+    }
+}
 
 /// Parses `IP:PORT`, `localhost:PORT`, or `:PORT` for all IPv4 addresses.
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
@@ -39,7 +74,7 @@ pub(super) fn reachable(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// A multicast group and port.
-pub(super) fn group(text: &str) -> Result<SocketAddr, String> {
+fn group(text: &str) -> Result<SocketAddr, String> {
     let addr = address(text)?;
     if !addr.ip().is_multicast() || addr.port() == 0 {
         return Err(format!(
@@ -50,7 +85,7 @@ pub(super) fn group(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Parses a boolean in a flag or an environment variable.
-pub(crate) fn switch(text: &str) -> Result<bool, String> {
+pub(super) fn switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -87,4 +122,103 @@ pub(super) fn format_size(bytes: u64) -> String {
         (_, 0) => format!("{}MB", bytes / 1_000_000),
         _ => format!("{bytes}B"),
     }
+}
+
+pub(super) fn member_count(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|&count| count > 0);
+    count.ok_or_else(|| "expected a number of members, at least 1 (this peer)".to_owned())
+}
+
+pub(super) fn label(text: &str) -> Result<Label, String> {
+    Label::new(text).map_err(|error| error.to_string())
+}
+
+pub(super) fn multicast(text: &str) -> Result<MulticastConfig, String> {
+    if text.eq_ignore_ascii_case("off") {
+        return Ok(MulticastConfig::Off);
+    }
+    group(text).map(MulticastConfig::Group)
+}
+
+pub(super) fn interface(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() {
+        return Err("a multicast interface must be a name or an IP address".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+pub(super) fn horizon(text: &str) -> Result<HorizonPolicy, String> {
+    let known = [HorizonPolicy::Available, HorizonPolicy::Strict];
+    let found = known.into_iter().find(|policy| policy.word().eq_ignore_ascii_case(text));
+    found.ok_or_else(|| {
+        format!("{} is not a horizon policy: use available or strict", excerpt(text))
+    })
+}
+
+pub(super) fn namespace(text: &str) -> Result<String, String> {
+    Namespace::new(text).map(|name| name.to_string()).map_err(|error| error.to_string())
+}
+
+pub(super) fn scope(text: &str) -> Result<String, String> {
+    text.parse::<Scope>().map(|scope| scope.to_string()).map_err(|error| error.to_string())
+}
+
+/// Parses `REGION` or `REGION=HOST:PORT`. The address may start with `tcp://`.
+pub(super) fn link(text: &str) -> Result<String, String> {
+    let invalid = |problem| format!("link {} {problem}: use REGION=HOST:PORT", excerpt(text));
+    let (region, addr) =
+        text.split_once('=').map_or((text, None), |(region, addr)| (region, Some(addr)));
+    let region = label(trim(region))?;
+    if region.as_str().is_empty() {
+        return Err(invalid("has no region"));
+    }
+    let Some(addr) = addr else { return Ok(region.to_string()) };
+    let addr = without_scheme(addr, "tcp");
+    if addr.contains("://") {
+        return Err(invalid("is a URL, but links use plain TCP"));
+    }
+    let (host, port) = addr.rsplit_once(':').unwrap_or((addr, ""));
+    if !port.parse().is_ok_and(|port: u16| port != 0) {
+        return Err(invalid("has no valid port"));
+    }
+    // The system resolver also accepts IPv6 addresses without brackets, and with a zone.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:%[]".contains(&byte);
+    if host.is_empty() || !host.bytes().all(is_allowed) {
+        return Err(invalid("has no valid host"));
+    }
+    Ok(format!("{region}={addr}"))
+}
+
+pub(super) fn http(text: &str) -> Result<HttpListen, String> {
+    if text.eq_ignore_ascii_case("off") {
+        return Ok(HttpListen::Off);
+    }
+    address(without_scheme(text, "http")).map(HttpListen::At)
+}
+
+/// Parses a list of `LEVEL` or `TARGET=LEVEL`, where `warning` is an alias of `warn`.
+pub(super) fn log_filter(text: &str) -> Result<String, String> {
+    let directive = |item: &String| {
+        let (target, level) = item.split_at(item.rfind('=').map_or(0, |at| at + 1));
+        let level = if trim(level).eq_ignore_ascii_case("warning") { "warn" } else { trim(level) };
+        match target.strip_suffix('=') {
+            Some(target) => format!("{}={level}", trim(target)),
+            None => level.to_owned(),
+        }
+    };
+    let filter = list::split(text).iter().map(directive).collect::<Vec<_>>().join(",");
+    crate::telemetry::logs::check_filter(&filter)?;
+    Ok(filter)
+}
+
+/// Detects an unescaped comma in a scope's pattern, which earlier releases accepted in flags.
+/// The parts cannot be a list of scopes, because every scope contains `=`.
+pub(super) fn is_one_scope(parts: &[String]) -> bool {
+    parts.len() > 1 && parts.iter().any(|part| !part.contains('='))
+}
+
+/// Detects an unescaped comma in a seed file's path, which earlier releases accepted in flags.
+/// The parts cannot be a list of seeds, because every seed contains `:`.
+pub(super) fn is_one_seed(parts: &[String]) -> bool {
+    parts.len() > 1 && parts[0].starts_with("file:") && parts.iter().any(|part| !part.contains(':'))
 }

@@ -1,0 +1,147 @@
+//! Resolves each setting to a typed value from the highest layer that sets it.
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+
+use weft::{InvalidSeed, SeedSpec};
+
+use super::error::{ConfigError, one_line};
+use super::layer::{Layer, Raw};
+use super::path::{self, PathKind};
+use super::schema::{Setting, SettingSource, Sourced};
+use super::secret::{Secret, SecretConfig};
+
+/// Looks settings up in the layers, in order of precedence.
+pub(super) struct Resolver<'a> {
+    layers: &'a [&'a Layer],
+    warnings: RefCell<Vec<String>>,
+}
+
+impl<'a> Resolver<'a> {
+    pub(super) fn new(layers: &'a [&'a Layer]) -> Self {
+        let warnings = layers.iter().flat_map(|layer| layer.warnings.clone()).collect();
+        Self { layers, warnings: RefCell::new(warnings) }
+    }
+
+    /// Returns the warnings of the layers, followed by those from resolving values.
+    pub(super) fn into_warnings(self) -> Vec<String> {
+        self.warnings.into_inner()
+    }
+
+    fn find(&self, setting: Setting) -> Option<&Sourced<Raw>> {
+        self.layers.iter().find_map(|layer| layer.get(setting))
+    }
+
+    /// Resolves a path that is, or is part of, the value of `setting`.
+    pub(super) fn path(
+        &self,
+        setting: Setting,
+        given: &Path,
+        kind: PathKind,
+    ) -> Result<PathBuf, String> {
+        let origin = self.find(setting).map_or(&SettingSource::Default, |raw| &raw.origin);
+        let (path, warning) = path::resolve(given, kind, origin)?;
+        self.warnings
+            .borrow_mut()
+            .extend(warning.map(|text| format!("{origin}: {}", one_line(&text))));
+        Ok(path)
+    }
+
+    /// Parses a seed. Host names are resolved later, while the agent runs.
+    pub(super) fn seed(&self, setting: Setting, text: &str) -> Result<String, String> {
+        let seed = match text.parse().map_err(|error: InvalidSeed| error.to_string())? {
+            SeedSpec::File(path) => SeedSpec::File(self.path(setting, &path, PathKind::File)?),
+            seed => seed,
+        };
+        Ok(seed.to_string())
+    }
+
+    pub(super) fn text<T>(
+        &self,
+        setting: Setting,
+        default: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Sourced<T>, ConfigError> {
+        let (text, origin) = match self.find(setting) {
+            Some(Sourced { value: Raw::Text(text), origin }) => (text.as_str(), origin.clone()),
+            _ => (default, SettingSource::Default),
+        };
+        match parse(text) {
+            Ok(value) => Ok(Sourced { value, origin }),
+            Err(problem) => Err(ConfigError::BadValue { origin, problem }),
+        }
+    }
+
+    pub(super) fn text_or<T>(
+        &self,
+        setting: Setting,
+        default: T,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Sourced<T>, ConfigError> {
+        match self.find(setting) {
+            Some(_) => self.text(setting, "", parse),
+            None => Ok(Sourced { value: default, origin: SettingSource::Default }),
+        }
+    }
+
+    pub(super) fn list(
+        &self,
+        setting: Setting,
+        parse: impl Fn(&str) -> Result<String, String>,
+    ) -> Result<Sourced<Vec<String>>, ConfigError> {
+        let Some(Sourced { value: Raw::List(items), origin }) = self.find(setting) else {
+            return Ok(Sourced { value: Vec::new(), origin: SettingSource::Default });
+        };
+        let origin = origin.clone();
+        match items.iter().map(|item| parse(item)).collect() {
+            Ok(value) => Ok(Sourced { value, origin }),
+            Err(problem) => Err(ConfigError::BadValue { origin, problem }),
+        }
+    }
+
+    /// A secret from the environment, or the file that holds it; not both.
+    pub(super) fn secret(
+        &self,
+        text: Setting,
+        file: Setting,
+    ) -> Result<Sourced<SecretConfig>, ConfigError> {
+        let given = match self.find(text) {
+            None => None,
+            Some(Sourced {
+                value: Raw::Text(secret),
+                origin: origin @ SettingSource::Environment(_),
+            }) => {
+                let value = SecretConfig::Given(Secret::new(secret));
+                Some(Sourced { value, origin: origin.clone() })
+            }
+            Some(Sourced { origin, .. }) => {
+                let problem = format!(
+                    "secrets cannot be set in the configuration file: put it in a private file \
+                     and set {file}"
+                );
+                return Err(ConfigError::BadValue { origin: origin.clone(), problem });
+            }
+        };
+        let none = SecretConfig::None;
+        let named = self.text_or(file, none, |path| {
+            self.path(file, path.as_ref(), PathKind::File).map(SecretConfig::File)
+        })?;
+        match given {
+            Some(given) if named.value != SecretConfig::None => Err(ConfigError::BadValue {
+                origin: given.origin,
+                problem: format!("conflicts with {}: set only one of them", named.origin),
+            }),
+            Some(given) => Ok(given),
+            None => Ok(named),
+        }
+    }
+
+    pub(super) fn switch(&self, setting: Setting) -> Sourced<bool> {
+        match self.find(setting) {
+            Some(Sourced { value: Raw::Switch(value), origin }) => {
+                Sourced { value: *value, origin: origin.clone() }
+            }
+            _ => Sourced { value: false, origin: SettingSource::Default },
+        }
+    }
+}

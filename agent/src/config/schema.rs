@@ -1,0 +1,100 @@
+//! Types that describe a setting: its names, the shape of its value, and the value's origin.
+
+use std::fmt;
+
+/// The form of a setting's value before it is parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Shape {
+    /// One string.
+    Text,
+    /// An integer in a file, and a string of digits elsewhere.
+    Number,
+    /// Comma-separated strings. A flag can also be repeated, and a file can have an array.
+    List,
+    /// True or false.
+    Switch,
+}
+
+/// The description of one setting. `Display` writes its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Setting {
+    /// The key in a file, which is also the flag without its leading dashes.
+    pub(super) key: &'static str,
+    /// An alternative spelling of the key, accepted in files and the environment.
+    pub(super) alias: Option<&'static str>,
+    pub(super) shape: Shape,
+    /// Whether the value is a secret, which only the environment may supply.
+    pub(super) is_secret: bool,
+}
+
+impl Setting {
+    pub(super) const fn new(key: &'static str, shape: Shape) -> Self {
+        Self { key, alias: None, shape, is_secret: false }
+    }
+
+    pub(super) const fn secret(key: &'static str) -> Self {
+        Self { is_secret: true, ..Self::new(key, Shape::Text) }
+    }
+
+    pub(super) const fn with_alias(self, alias: &'static str) -> Self {
+        Self { alias: Some(alias), ..self }
+    }
+
+    /// Returns the environment variable: `WEFT_` followed by the key in upper case.
+    pub(super) fn variable(self) -> String {
+        variable_name(self.key)
+    }
+
+    /// Returns the environment variable for the alias.
+    pub(super) fn alias_variable(self) -> Option<String> {
+        self.alias.map(variable_name)
+    }
+}
+
+impl fmt::Display for Setting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.key)
+    }
+}
+
+fn variable_name(key: &str) -> String {
+    format!("WEFT_{}", key.to_ascii_uppercase().replace('-', "_"))
+}
+
+/// Who set a value: `weft config print --origin` shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SettingSource {
+    /// Nobody: the program's own choice.
+    Default,
+    /// A line of a file, numbered from 1.
+    File { path: String, line: usize },
+    /// An environment variable.
+    Environment(String),
+    /// A flag on the command line.
+    Flag(Setting),
+}
+
+impl fmt::Display for SettingSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Default => f.write_str("default"),
+            Self::File { path, line } => write!(f, "{path}:{line}"),
+            Self::Environment(variable) => f.write_str(variable),
+            Self::Flag(setting) => write!(f, "--{setting}"),
+        }
+    }
+}
+
+/// A checked value and who set it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Sourced<T> {
+    pub(crate) value: T,
+    pub(crate) origin: SettingSource,
+}
+
+impl<T> Sourced<T> {
+    /// Converts the value and keeps its origin.
+    pub(super) fn map<'a, U>(&'a self, convert: impl FnOnce(&'a T) -> U) -> Sourced<U> {
+        Sourced { value: convert(&self.value), origin: self.origin.clone() }
+    }
+}

@@ -1,0 +1,595 @@
+//! The agent's settings: their names, flags, defaults, printed form and effect on the mesh.
+//!
+//! To add a setting, follow a similar one through this file:
+//!
+//! 1. Declare its constant, and list it in `SETTINGS`. This also defines its file key and
+//!    environment variable.
+//! 2. Add its flag to [`SettingArgs`] and `SettingArgs::layer`.
+//! 3. Add its field to [`AgentConfig`], with a default and a parser in `AgentConfig::from_layers`.
+//! 4. Pass it to the library in [`AgentConfig::mesh_builder`] or [`AgentConfig::gateway_builder`].
+//! 5. Add its line to the expected output in the tests at the end.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use weft::{
+    DEFAULT_PORT, Gateway, GatewayBuilder, HorizonPolicy, Key, Mesh, MeshBuilder, Multicast, Scope,
+};
+use weft_proto::id::{ClusterName, Label, PeerName};
+
+use super::duration;
+use super::error::ConfigError;
+use super::layer::Layer;
+use super::path::PathKind;
+use super::print::{self, Entry};
+use super::resolver::Resolver;
+use super::schema::Shape::{List, Number, Switch, Text};
+use super::schema::{Setting, Sourced};
+use super::secret::{LinkKeys, SecretConfig};
+use super::value::{self, HttpListen, MulticastConfig, switch};
+use crate::telemetry::logs::LogFormat;
+
+pub(super) const CLUSTER: Setting = Setting::new("cluster", Text);
+pub(super) const NAME: Setting = Setting::new("name", Text);
+pub(super) const REGION: Setting = Setting::new("region", Text);
+pub(super) const ZONE: Setting = Setting::new("zone", Text);
+pub(super) const SEPARATE_REGIONS: Setting = Setting::new("separate-regions", Switch);
+pub(super) const BIND: Setting = Setting::new("bind", Text);
+pub(super) const ADVERTISE: Setting = Setting::new("advertise", Text);
+pub(super) const SEED: Setting = Setting::new("seed", List);
+pub(super) const MIN_MEMBERS: Setting = Setting::new("min-members", Number);
+pub(super) const MULTICAST: Setting = Setting::new("multicast", Text);
+pub(super) const MULTICAST_INTERFACE: Setting = Setting::new("multicast-interface", List);
+pub(super) const KEY: Setting = Setting::secret("key");
+pub(super) const KEY_FILE: Setting = Setting::new("key-file", Text);
+pub(super) const INSECURE: Setting = Setting::new("insecure", Switch);
+pub(super) const HORIZON: Setting = Setting::new("horizon", Text);
+pub(super) const REPLICATED: Setting = Setting::new("replicated", List).with_alias("held");
+pub(super) const REPLICATED_DIR: Setting =
+    Setting::new("replicated-dir", Text).with_alias("held-dir");
+pub(super) const REPLICATED_LIMIT: Setting =
+    Setting::new("replicated-limit", Text).with_alias("held-limit");
+pub(super) const GATEWAY: Setting = Setting::new("gateway", Text);
+pub(super) const LINK: Setting = Setting::new("link", List);
+pub(super) const CARRY: Setting = Setting::new("carry", List);
+pub(super) const SCOPE: Setting = Setting::new("scope", List);
+pub(super) const SOURCE_LAG: Setting = Setting::new("source-lag", Text);
+pub(super) const LINK_KEY: Setting = Setting::secret("link-key");
+pub(super) const LINK_KEY_FILE: Setting = Setting::new("link-key-file", Text);
+pub(super) const HTTP: Setting = Setting::new("http", Text);
+pub(super) const HTTP_TOKEN: Setting = Setting::secret("http-token");
+pub(super) const HTTP_TOKEN_FILE: Setting = Setting::new("http-token-file", Text);
+pub(super) const HTTP_INSECURE: Setting = Setting::new("http-insecure", Switch);
+pub(super) const LOG: Setting = Setting::new("log", Text);
+pub(super) const LOG_FORMAT: Setting = Setting::new("log-format", Text);
+
+/// Formats one setting of a configuration.
+type Printer = fn(&AgentConfig) -> Entry;
+
+/// Every setting with its printed form, in the order of `weft config print`.
+const SETTINGS: &[(Setting, Printer)] = &[
+    (CLUSTER, |config| print::text(&config.cluster)),
+    (NAME, |config| print::optional(&config.name, "from the hostname")),
+    (REGION, |config| print::text(&config.region)),
+    (ZONE, |config| print::text(&config.zone)),
+    (SEPARATE_REGIONS, |config| print::literal(&config.separate_regions)),
+    (BIND, |config| print::text(&config.bind)),
+    (ADVERTISE, |config| print::optional(&config.advertise, "from the bind address")),
+    (SEED, |config| print::list(&config.seeds)),
+    (MIN_MEMBERS, |config| print::literal(&config.min_members)),
+    (MULTICAST, |config| print::text(&config.multicast)),
+    (MULTICAST_INTERFACE, |config| print::list(&config.multicast_interfaces)),
+    (KEY, |config| print::secret(&config.keys)),
+    (KEY_FILE, |config| print::secret_file(&config.keys)),
+    (INSECURE, |config| print::literal(&config.insecure)),
+    (HORIZON, |config| print::text(&config.horizon.map(|policy| policy.word()))),
+    (REPLICATED, |config| print::list(&config.replicated)),
+    (REPLICATED_DIR, |config| {
+        print::optional(&config.replicated_dir.map(|dir| dir.as_deref().map(Path::display)), "none")
+    }),
+    (REPLICATED_LIMIT, |config| {
+        print::text(&config.replicated_limit.map(|&bytes| value::format_size(bytes)))
+    }),
+    (GATEWAY, |config| print::optional(&config.gateway, "none")),
+    (LINK, |config| print::list(&config.links)),
+    (CARRY, |config| print::list(&config.carries)),
+    (SCOPE, |config| print::list(&config.scopes)),
+    (SOURCE_LAG, |config| {
+        print::text(&config.source_lag.map(|lag| format!("{}ms", lag.as_millis())))
+    }),
+    (LINK_KEY, |config| print::secret(&config.link_key)),
+    (LINK_KEY_FILE, |config| print::secret_file(&config.link_key)),
+    (HTTP, |config| print::text(&config.http)),
+    (HTTP_TOKEN, |config| print::secret(&config.http_token)),
+    (HTTP_TOKEN_FILE, |config| print::secret_file(&config.http_token)),
+    (HTTP_INSECURE, |config| print::literal(&config.http_insecure)),
+    (LOG, |config| print::text(&config.log)),
+    (LOG_FORMAT, |config| {
+        print::text(&config.log_format.map(|format| match format {
+            LogFormat::Text => "text",
+            LogFormat::Json => "json",
+        }))
+    }),
+];
+
+/// Where peers talk: this machine only, until someone decides otherwise.
+const BIND_DEFAULT: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), DEFAULT_PORT);
+/// Where the admin interface listens.
+const HTTP_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7980);
+const CLUSTER_DEFAULT: &str = "weft";
+const LOG_DEFAULT: &str = "info";
+const REPLICATED_LIMIT_DEFAULT: u64 = 256 << 20;
+
+/// The setting flags as unparsed text, so that all sources are validated in the same way.
+#[derive(Debug, Default, Args)]
+pub(crate) struct SettingArgs {
+    /// TOML configuration file [env: WEFT_CONFIG] [default: none]
+    #[arg(short, long, value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
+
+    /// Cluster name; peers of other clusters are ignored [default: weft]
+    #[arg(long, value_name = "NAME", help_heading = "Identity")]
+    cluster: Option<String>,
+    /// Unique peer name, stable across restarts [default: the hostname]
+    ///
+    /// The default is HOSTNAME-PORT if the bind port is not 7946.
+    #[arg(long, value_name = "NAME", help_heading = "Identity")]
+    name: Option<String>,
+    /// Region of this peer [default: none]
+    #[arg(long, value_name = "LABEL", help_heading = "Identity")]
+    region: Option<String>,
+    /// Availability zone of this peer [default: none]
+    #[arg(long, value_name = "LABEL", help_heading = "Identity")]
+    zone: Option<String>,
+
+    /// Run one mesh per region, connected by gateways
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        value_parser = switch,
+        help_heading = "Regions"
+    )]
+    separate_regions: Option<bool>,
+    /// TCP address to accept other regions' gateways on [default: none]
+    #[arg(long, value_name = "IP:PORT", help_heading = "Regions")]
+    gateway: Option<String>,
+    /// Region to link to, with an optional HOST:PORT to dial; repeatable
+    #[arg(long, value_name = "REGION[=ADDR]", help_heading = "Regions")]
+    link: Vec<String>,
+    /// Namespace to forward between regions; repeatable
+    ///
+    /// Use the same list on all gateways.
+    #[arg(long, value_name = "NAMESPACE", help_heading = "Regions")]
+    carry: Vec<String>,
+    /// Rule that limits the regions a write goes to; repeatable
+    ///
+    /// The format is 'NAMESPACE PATTERN = REGION...', where the pattern is optional. For example,
+    /// 'users vip/* = us ap'.
+    #[arg(long, value_name = "RULE", help_heading = "Regions")]
+    scope: Vec<String>,
+    /// Maximum replication lag of this region's databases [default: 0s]
+    ///
+    /// The gateway repeats invalidations from other regions after this delay, to remove values that
+    /// were loaded from a lagging database replica.
+    #[arg(long, value_name = "DURATION", help_heading = "Regions")]
+    source_lag: Option<String>,
+    /// File with encryption keys for links [default: the mesh key]
+    ///
+    /// A line 'REGION KEY' applies to one link, and a line 'KEY' to all others.
+    #[arg(long, value_name = "FILE", help_heading = "Regions")]
+    link_key_file: Option<String>,
+
+    /// UDP address to listen on [default: 127.0.0.1:7946]
+    ///
+    /// :PORT listens on all IPv4 addresses, and localhost:PORT on 127.0.0.1.
+    #[arg(long, value_name = "IP:PORT", help_heading = "Network")]
+    bind: Option<String>,
+    /// Address that other peers send to [default: detected]
+    ///
+    /// Set it behind NAT or port mapping. It turns off automatic address correction.
+    #[arg(long, value_name = "IP:PORT", help_heading = "Network")]
+    advertise: Option<String>,
+    /// Peer to join: HOST:PORT, IP:PORT or file:PATH; repeatable
+    ///
+    /// Hostnames are resolved periodically, so a seed may start later. A seed file has one seed per
+    /// line and is also reread periodically.
+    #[arg(long, value_name = "SEED", help_heading = "Network")]
+    seed: Vec<String>,
+    /// Live members, including this peer, needed to become ready [default: 1]
+    ///
+    /// Without it, a peer that reaches none of its seeds becomes ready alone after 10 s. Losing
+    /// members later does not make the peer unready.
+    #[arg(long, value_name = "COUNT", help_heading = "Network")]
+    min_members: Option<String>,
+    /// Multicast group for discovery and delivery [default: off]
+    #[arg(long, value_name = "GROUP:PORT", help_heading = "Network")]
+    multicast: Option<String>,
+    /// Multicast interface, by name or address; repeatable [default: all]
+    #[arg(long, value_name = "NAME", help_heading = "Network")]
+    multicast_interface: Vec<String>,
+    /// File with the encryption keys, one per line [default: none]
+    ///
+    /// The first key encrypts outgoing packets, and all keys decrypt. The file must not be
+    /// group-writable or accessible to other users. Generate a key with `weft keys new`. WEFT_KEY
+    /// can supply a key instead; there is no flag for it, because other users can read flags.
+    #[arg(long, value_name = "FILE", help_heading = "Network")]
+    key_file: Option<String>,
+    /// Allow a non-loopback bind address without encryption
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        value_parser = switch,
+        help_heading = "Network"
+    )]
+    insecure: Option<bool>,
+
+    /// Horizon policy: available or strict [default: available]
+    ///
+    /// The horizon is the time up to which this peer has applied all invalidations. When a peer is
+    /// down, 'available' excludes it after a few seconds. 'strict' stops the horizon until the peer
+    /// returns or `weft forget` removes it.
+    #[arg(long, value_name = "POLICY", help_heading = "Network")]
+    horizon: Option<String>,
+
+    /// Namespace to replicate on this peer; repeatable
+    ///
+    /// Every replica keeps all values of the namespace in memory, with no backing store. Access
+    /// them with `weft get`, `set`, `delete` and `dump`.
+    #[arg(long, alias = "held", value_name = "NAMESPACE", help_heading = "Replication")]
+    replicated: Vec<String>,
+    /// Directory for snapshots of replicated values [default: none]
+    ///
+    /// Snapshots let values survive a restart of all replicas. They are written once a minute and
+    /// at shutdown, and restored at startup. Use one directory per agent.
+    #[arg(long, alias = "held-dir", value_name = "DIR", help_heading = "Replication")]
+    replicated_dir: Option<String>,
+    /// Size limit of each replicated namespace [default: 256MiB]
+    ///
+    /// For example 512MiB, 512MB or 1.5GiB. Use the same limit on all replicas. At the limit,
+    /// writes fail and nothing is evicted.
+    #[arg(long, alias = "held-limit", value_name = "SIZE", help_heading = "Replication")]
+    replicated_limit: Option<String>,
+
+    /// TCP address of the admin API, or off [default: 127.0.0.1:7980]
+    #[arg(long, value_name = "IP:PORT", help_heading = "Admin")]
+    http: Option<String>,
+    /// File with the bearer token for the admin API [default: none]
+    ///
+    /// Without a token, only root and the agent's user on this host can make changes, read values
+    /// or watch. The file must not be group-writable or accessible to other users. WEFT_HTTP_TOKEN
+    /// can supply the token instead.
+    #[arg(long, value_name = "FILE", help_heading = "Admin")]
+    http_token_file: Option<String>,
+    /// Allow a non-loopback admin address without a token
+    ///
+    /// Anyone who can reach the address can then read this peer's status, members and metrics.
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        value_parser = switch,
+        help_heading = "Admin"
+    )]
+    http_insecure: Option<bool>,
+    /// Log level (error, warn, info, debug, trace) or TARGET=LEVEL,... [default: info]
+    #[arg(long, value_name = "FILTER", help_heading = "Admin")]
+    log: Option<String>,
+    /// Log format: text or json [default: text]
+    #[arg(long, value_name = "FORMAT", help_heading = "Admin")]
+    log_format: Option<String>,
+}
+
+impl SettingArgs {
+    /// Returns the flags that were given as a layer.
+    pub(super) fn layer(&self) -> Result<Layer, ConfigError> {
+        let mut layer = Layer::default();
+        layer.flag_text(CLUSTER, self.cluster.as_ref());
+        layer.flag_text(NAME, self.name.as_ref());
+        layer.flag_text(REGION, self.region.as_ref());
+        layer.flag_text(ZONE, self.zone.as_ref());
+        layer.flag_switch(SEPARATE_REGIONS, self.separate_regions);
+        layer.flag_text(GATEWAY, self.gateway.as_ref());
+        layer.flag_list(LINK, &self.link)?;
+        layer.flag_list(CARRY, &self.carry)?;
+        layer.flag_list_with(SCOPE, &self.scope, value::is_one_scope)?;
+        layer.flag_text(SOURCE_LAG, self.source_lag.as_ref());
+        layer.flag_text(LINK_KEY_FILE, self.link_key_file.as_ref());
+        layer.flag_text(BIND, self.bind.as_ref());
+        layer.flag_text(ADVERTISE, self.advertise.as_ref());
+        layer.flag_list_with(SEED, &self.seed, value::is_one_seed)?;
+        layer.flag_text(MIN_MEMBERS, self.min_members.as_ref());
+        layer.flag_text(MULTICAST, self.multicast.as_ref());
+        layer.flag_list(MULTICAST_INTERFACE, &self.multicast_interface)?;
+        layer.flag_text(KEY_FILE, self.key_file.as_ref());
+        layer.flag_switch(INSECURE, self.insecure);
+        layer.flag_text(HORIZON, self.horizon.as_ref());
+        layer.flag_list(REPLICATED, &self.replicated)?;
+        layer.flag_text(REPLICATED_DIR, self.replicated_dir.as_ref());
+        layer.flag_text(REPLICATED_LIMIT, self.replicated_limit.as_ref());
+        layer.flag_text(HTTP, self.http.as_ref());
+        layer.flag_text(HTTP_TOKEN_FILE, self.http_token_file.as_ref());
+        layer.flag_switch(HTTP_INSECURE, self.http_insecure);
+        layer.flag_text(LOG, self.log.as_ref());
+        layer.flag_text(LOG_FORMAT, self.log_format.as_ref());
+        Ok(layer)
+    }
+}
+
+/// Everything `weft agent` needs to know; each value says who set it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AgentConfig {
+    pub(crate) cluster: Sourced<ClusterName>,
+    /// `None` derives the name from the hostname.
+    pub(crate) name: Sourced<Option<PeerName>>,
+    pub(crate) region: Sourced<Label>,
+    pub(crate) zone: Sourced<Label>,
+    /// Each region is a mesh of its own.
+    pub(crate) separate_regions: Sourced<bool>,
+    pub(crate) bind: Sourced<SocketAddr>,
+    /// `None`: worked out at start.
+    pub(crate) advertise: Sourced<Option<SocketAddr>>,
+    pub(crate) seeds: Sourced<Vec<String>>,
+    pub(crate) min_members: Sourced<usize>,
+    pub(crate) multicast: Sourced<MulticastConfig>,
+    /// Empty: every interface that can multicast.
+    pub(crate) multicast_interfaces: Sourced<Vec<String>>,
+    pub(crate) keys: Sourced<SecretConfig>,
+    pub(crate) insecure: Sourced<bool>,
+    pub(crate) horizon: Sourced<HorizonPolicy>,
+    pub(crate) replicated: Sourced<Vec<String>>,
+    pub(crate) replicated_dir: Sourced<Option<PathBuf>>,
+    /// Bytes per namespace.
+    pub(crate) replicated_limit: Sourced<u64>,
+    /// Where gateways of other regions connect.
+    pub(crate) gateway: Sourced<Option<SocketAddr>>,
+    /// Other regions, each with or without the address of a gateway: `us=gw.us.example:7990`.
+    pub(crate) links: Sourced<Vec<String>>,
+    pub(crate) carries: Sourced<Vec<String>>,
+    pub(crate) scopes: Sourced<Vec<String>>,
+    pub(crate) source_lag: Sourced<Duration>,
+    pub(crate) link_key: Sourced<SecretConfig>,
+    pub(crate) http: Sourced<HttpListen>,
+    pub(crate) http_token: Sourced<SecretConfig>,
+    pub(crate) http_insecure: Sourced<bool>,
+    pub(crate) log: Sourced<String>,
+    pub(crate) log_format: Sourced<LogFormat>,
+    /// Likely mistakes that do not prevent the agent from starting.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl AgentConfig {
+    /// Parses each setting from the first layer that sets it. Does not check combinations.
+    pub(super) fn from_layers(layers: &[&Layer]) -> Result<Self, ConfigError> {
+        let from = Resolver::new(layers);
+        Ok(Self {
+            cluster: from.text(CLUSTER, CLUSTER_DEFAULT, |text| {
+                ClusterName::new(text).map_err(|error| error.to_string())
+            })?,
+            name: from.text_or(NAME, None, |text| {
+                PeerName::new(text).map(Some).map_err(|error| error.to_string())
+            })?,
+            region: from.text_or(REGION, Label::default(), value::label)?,
+            zone: from.text_or(ZONE, Label::default(), value::label)?,
+            separate_regions: from.switch(SEPARATE_REGIONS),
+            bind: from.text_or(BIND, BIND_DEFAULT, value::address)?,
+            advertise: from.text_or(ADVERTISE, None, |text| value::reachable(text).map(Some))?,
+            seeds: from.list(SEED, |text| from.seed(SEED, text))?,
+            min_members: from.text_or(MIN_MEMBERS, 1, value::member_count)?,
+            multicast: from.text_or(MULTICAST, MulticastConfig::Off, value::multicast)?,
+            multicast_interfaces: from.list(MULTICAST_INTERFACE, value::interface)?,
+            keys: from.secret(KEY, KEY_FILE)?,
+            insecure: from.switch(INSECURE),
+            horizon: from.text_or(HORIZON, HorizonPolicy::default(), value::horizon)?,
+            replicated: from.list(REPLICATED, value::namespace)?,
+            replicated_dir: from.text_or(REPLICATED_DIR, None, |path| {
+                from.path(REPLICATED_DIR, path.as_ref(), PathKind::SnapshotDirectory).map(Some)
+            })?,
+            replicated_limit: from.text_or(
+                REPLICATED_LIMIT,
+                REPLICATED_LIMIT_DEFAULT,
+                value::size,
+            )?,
+            gateway: from.text_or(GATEWAY, None, |text| {
+                value::address(value::without_scheme(text, "tcp")).map(Some)
+            })?,
+            links: from.list(LINK, value::link)?,
+            carries: from.list(CARRY, value::namespace)?,
+            scopes: from.list(SCOPE, value::scope)?,
+            source_lag: from.text_or(SOURCE_LAG, Duration::ZERO, duration::parse)?,
+            link_key: from.secret(LINK_KEY, LINK_KEY_FILE)?,
+            http: from.text_or(HTTP, HttpListen::At(HTTP_DEFAULT), value::http)?,
+            http_token: from.secret(HTTP_TOKEN, HTTP_TOKEN_FILE)?,
+            http_insecure: from.switch(HTTP_INSECURE),
+            log: from.text(LOG, LOG_DEFAULT, value::log_filter)?,
+            log_format: from
+                .text_or(LOG_FORMAT, LogFormat::Text, |text| text.to_ascii_lowercase().parse())?,
+            warnings: from.into_warnings(),
+        })
+    }
+
+    /// Returns a mesh builder with these settings and the given encryption keys.
+    pub(crate) fn mesh_builder(&self, keys: Vec<Key>) -> MeshBuilder {
+        let mut builder = Mesh::builder(self.cluster.value.as_str())
+            .bind(self.bind.value)
+            .region(self.region.value.as_str())
+            .zone(self.zone.value.as_str())
+            .min_members(self.min_members.value)
+            .insecure(self.insecure.value)
+            .horizon_policy(self.horizon.value);
+        if self.separate_regions.value {
+            builder = builder.separate_regions();
+        }
+        for scope in self.scopes() {
+            builder = builder.scope(scope);
+        }
+        for key in keys {
+            builder = builder.key(key);
+        }
+        if let Some(name) = self.peer_name() {
+            builder = builder.name(name);
+        }
+        if let Some(addr) = self.advertise.value {
+            builder = builder.advertise(addr);
+        }
+        for seed in &self.seeds.value {
+            builder = builder.seed(seed.as_str());
+        }
+        if let MulticastConfig::Group(group) = self.multicast.value {
+            let interfaces = self.multicast_interfaces.value.clone();
+            builder = builder.multicast(Multicast { group, interfaces });
+        }
+        builder
+    }
+
+    /// Returns a gateway builder with these settings and the given link keys.
+    pub(crate) fn gateway_builder(&self, mesh: &Mesh, keys: &LinkKeys) -> GatewayBuilder {
+        let mut gateway = Gateway::builder(mesh).carry(self.carries.value.iter().cloned());
+        gateway = gateway.source_lag(self.source_lag.value);
+        for link in &self.links.value {
+            let (region, addr) = link.split_once('=').unwrap_or((link, ""));
+            gateway =
+                keys.of(region).into_iter().fold(gateway, |one, key| one.link(region, key.clone()));
+            if !addr.is_empty() {
+                gateway = gateway.dial(region, addr);
+            }
+        }
+        if let Some(addr) = self.gateway.value {
+            gateway = gateway.listen(addr);
+        }
+        gateway
+    }
+
+    /// To which regions changes go.
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = Scope> {
+        self.scopes.value.iter().map(|text| text.parse().expect("invariant: it was checked"))
+    }
+
+    /// The given name, or one that is the same after a restart, since the others know this peer's
+    /// past by it. With a port chosen by the system nothing stays the same: the mesh makes a name up.
+    fn peer_name(&self) -> Option<String> {
+        if let Some(name) = &self.name.value {
+            return Some(name.to_string());
+        }
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+        let host = host.trim();
+        let name = match self.bind.value.port() {
+            0 => return None,
+            DEFAULT_PORT => host.to_owned(),
+            port => format!("{host}-{port}"),
+        };
+        // An odd host name is no reason not to start.
+        PeerName::new(&name).ok().map(|name| name.to_string())
+    }
+}
+
+/// Returns every setting, in the order of `weft config print`.
+pub(super) fn all() -> impl Iterator<Item = Setting> {
+    SETTINGS.iter().map(|(setting, _)| *setting)
+}
+
+/// Looks a setting up by its key or alias.
+pub(super) fn from_key(key: &str) -> Option<Setting> {
+    all().find(|setting| setting.key == key || setting.alias == Some(key))
+}
+
+/// Looks a setting up by the environment variable for its key or alias.
+pub(super) fn from_variable(name: &str) -> Option<Setting> {
+    all().find(|setting| {
+        setting.variable() == name || setting.alias_variable().as_deref() == Some(name)
+    })
+}
+
+/// Renders the configuration as TOML. With `origins`, each line also gives the value's source.
+pub(crate) fn print(config: &AgentConfig, origins: bool) -> String {
+    print::render(SETTINGS.iter().map(|(setting, printer)| (*setting, printer(config))), origins)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::{CommandFactory as _, Parser};
+
+    use super::*;
+    use crate::config::load;
+
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        settings: SettingArgs,
+    }
+
+    fn flags(args: &[&str]) -> Layer {
+        let line = CommandLine::try_parse_from(["weft"].iter().chain(args)).expect("valid flags");
+        line.settings.layer().expect("valid lists")
+    }
+
+    #[test]
+    fn flags_match_the_non_secret_settings() {
+        let mut keys = BTreeSet::from(["config"]);
+        for setting in all().filter(|setting| !setting.is_secret) {
+            assert!(flags(&[&format!("--{setting}=1")]).get(setting).is_some(), "{setting}");
+            assert!(keys.insert(setting.key), "{setting} is listed twice");
+        }
+        let command = CommandLine::command();
+        assert_eq!(
+            keys,
+            command.get_arguments().filter_map(clap::Arg::get_long).collect::<BTreeSet<_>>()
+        );
+    }
+
+    #[test]
+    fn print_shows_the_origin_of_each_value() {
+        let flags = flags(&["--region", "eu", "--insecure"]);
+        let variables = [("WEFT_SEED".to_owned(), "a:1".to_owned())];
+        let config = load(&flags, variables, None).expect("valid");
+        assert_eq!(
+            print(&config, true),
+            "\
+cluster = \"weft\"                         # default
+# name: from the hostname                # default
+region = \"eu\"                            # --region
+zone = \"\"                                # default
+separate-regions = false                 # default
+bind = \"127.0.0.1:7946\"                  # default
+# advertise: from the bind address       # default
+seed = [\"a:1\"]                           # WEFT_SEED
+min-members = 1                          # default
+multicast = \"off\"                        # default
+multicast-interface = []                 # default
+# key: none                              # default
+# key-file: none                         # default
+insecure = true                          # --insecure
+horizon = \"available\"                    # default
+replicated = []                          # default
+# replicated-dir: none                   # default
+replicated-limit = \"256MiB\"              # default
+# gateway: none                          # default
+link = []                                # default
+carry = []                               # default
+scope = []                               # default
+source-lag = \"0ms\"                       # default
+# link-key: none                         # default
+# link-key-file: none                    # default
+http = \"127.0.0.1:7980\"                  # default
+# http-token: none                       # default
+# http-token-file: none                  # default
+http-insecure = false                    # default
+log = \"info\"                             # default
+log-format = \"text\"                      # default
+"
+        );
+    }
+}

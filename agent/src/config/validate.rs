@@ -1,0 +1,140 @@
+//! Validation of rules that involve several settings.
+
+use weft::SeedSpec;
+
+use super::error::ConfigError;
+use super::schema::SettingSource;
+use super::secret::{SecretConfig, link_key_warning};
+use super::settings::AgentConfig;
+use super::value::{HttpListen, MulticastConfig};
+
+/// Rejects invalid combinations of settings, and returns warnings about suspicious ones.
+pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError> {
+    check_exposure(config)?;
+    check_multicast(config)?;
+    check_regions(config)?;
+    let warnings = [link_warning(config), link_key_warning(&config.link_key, &config.links.value)];
+    Ok(warnings.into_iter().flatten().collect())
+}
+
+/// Detects an address without its region, as in `us=a:7990,b:7990`. It is a valid region name.
+fn link_warning(config: &AgentConfig) -> Option<String> {
+    let is_address =
+        |link: &&String| matches!(link.parse(), Ok(SeedSpec::Addr(_) | SeedSpec::Host { .. }));
+    let link = config.links.value.iter().find(is_address)?;
+    let origin = &config.links.origin;
+    Some(format!("{origin}: {link} is read as a region name; to dial it, use REGION={link}"))
+}
+
+/// Nothing leaves the machine in the clear unless someone said so in so many words.
+fn check_exposure(config: &AgentConfig) -> Result<(), ConfigError> {
+    let exposed = |origin: &SettingSource, problem: String| {
+        Err(ConfigError::BadValue { origin: origin.clone(), problem })
+    };
+    let bind = &config.bind;
+    let in_clear = config.keys.value == SecretConfig::None;
+    if !bind.value.ip().is_loopback() && in_clear && !config.insecure.value {
+        return exposed(
+            &bind.origin,
+            format!(
+                "{} is not a loopback address and packets are not encrypted: set a key \
+                 (--key-file), or add --insecure (insecure = true) if the network is trusted",
+                bind.value
+            ),
+        );
+    }
+    let open = config.http_token.value == SecretConfig::None;
+    match config.http.value {
+        HttpListen::At(addr) if open && !addr.ip().is_loopback() && !config.http_insecure.value => {
+            exposed(
+                &config.http.origin,
+                format!(
+                    "{addr} is not a loopback address and the admin API has no bearer \
+                     token: set one (--http-token-file), or add --http-insecure \
+                     (http-insecure = true) if the network is trusted"
+                ),
+            )
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A gateway has something to do, and a key to do it with.
+fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
+    let missing = |origin: &SettingSource, problem: &str| {
+        Err(ConfigError::BadValue { origin: origin.clone(), problem: problem.to_owned() })
+    };
+    let has_region = !config.region.value.as_str().is_empty();
+    if config.separate_regions.value && !has_region {
+        return missing(
+            &config.separate_regions.origin,
+            "separate regions require a region for this peer: add --region",
+        );
+    }
+    if config
+        .scopes()
+        .any(|scope| config.replicated.value.iter().any(|name| name == scope.namespace()))
+    {
+        return missing(
+            &config.scopes.origin,
+            "a replicated namespace cannot have a scope: every region stores all its values",
+        );
+    }
+    let AgentConfig { links, gateway, carries, .. } = config;
+    if links.value.is_empty() {
+        let alone = "a gateway requires a link: add --link REGION or --link REGION=HOST:PORT";
+        return match (&gateway.value, carries.value.is_empty()) {
+            (Some(_), _) => missing(&gateway.origin, alone),
+            (None, false) => missing(&carries.origin, alone),
+            (None, true) => Ok(()),
+        };
+    }
+    if !has_region {
+        return missing(&links.origin, "links require a region for this peer: add --region");
+    }
+    let own = config.region.value.as_str();
+    let is_own = |link: &String| link.split('=').next() == Some(own);
+    if links.value.iter().any(is_own) {
+        return missing(&links.origin, "cannot link to this peer's own region");
+    }
+    if gateway.value.is_none() && links.value.iter().all(|link| !link.contains('=')) {
+        let never = "no link can connect: add an address (REGION=HOST:PORT) or --gateway";
+        return missing(&links.origin, never);
+    }
+    if !config.separate_regions.value {
+        return missing(
+            &links.origin,
+            "links require one mesh per region: add --separate-regions on every peer",
+        );
+    }
+    if carries.value.is_empty() {
+        return missing(&links.origin, "no namespace to forward: add --carry NAMESPACE");
+    }
+    if config.link_key.value == SecretConfig::None && config.keys.value == SecretConfig::None {
+        return missing(&links.origin, "links require a key: add --link-key-file");
+    }
+    Ok(())
+}
+
+fn check_multicast(config: &AgentConfig) -> Result<(), ConfigError> {
+    let MulticastConfig::Group(group) = config.multicast.value else {
+        if config.multicast_interfaces.value.is_empty() {
+            return Ok(());
+        }
+        return Err(ConfigError::BadValue {
+            origin: config.multicast_interfaces.origin.clone(),
+            problem: "a multicast interface requires a group: add --multicast GROUP:PORT"
+                .to_owned(),
+        });
+    };
+    if group.is_ipv4() != config.bind.value.is_ipv4() {
+        return Err(ConfigError::BadValue {
+            origin: config.multicast.origin.clone(),
+            problem: format!(
+                "multicast group {group} and bind address {} must use the same IP version",
+                config.bind.value
+            ),
+        });
+    }
+    Ok(())
+}
