@@ -52,6 +52,22 @@ fn lines_that_must_parse() {
     }
 }
 
+/// Parses the examples of every subcommand, except those that need a shell to remove quotes.
+#[test]
+fn help_examples_parse() {
+    let mut commands: Vec<_> = Cli::command().get_subcommands().cloned().collect();
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands().cloned());
+        let help = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
+        let examples = help.lines().take_while(|line| !line.is_empty());
+        for part in examples.flat_map(|line| line.split(['|', '&', ';', '<', '>', '#'])) {
+            if part.trim().starts_with("weft ") && !part.contains(['\'', '"']) {
+                parse(part).map(drop).unwrap_or_else(|error| panic!("{part}: {error}"));
+            }
+        }
+    }
+}
+
 #[test]
 fn lines_that_must_not() {
     for line in [
