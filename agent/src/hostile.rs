@@ -7,7 +7,7 @@ use crate::http::any_request;
 
 pub use weft::hostile::{Decoder, Target, section_kinds};
 
-/// A file of keys. What is wrong with it is told in one line, which shows none of it.
+/// Fuzzes the key file parser. An error must be one short line, so that it cannot echo the file.
 fn key_file(bytes: &[u8]) {
     const SHOWN_MAX: usize = 100;
     if let Ok(text) = std::str::from_utf8(bytes)

@@ -1,5 +1,5 @@
-//! libFuzzer for one decoder, which `WEFT_FUZZ_TARGET` names: the functions that the property tests
-//! call, on the corpus that they replay.
+//! libFuzzer entry point for the fuzz target named by `WEFT_FUZZ_TARGET`. It shares its targets and
+//! corpus with the property tests.
 //!
 //! With cargo-fuzz: `WEFT_FUZZ_TARGET=batch cargo +nightly fuzz run decoder fuzz/corpus/batch`.
 //! Without: `RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4
@@ -19,7 +19,7 @@ fn chosen() -> Decoder {
     let targets = targets();
     let names: Vec<&str> = targets.iter().map(|target| target.name).collect();
     let target = targets.iter().find(|target| target.name == name);
-    (target.unwrap_or_else(|| panic!("WEFT_FUZZ_TARGET is one of {names:?}")).make)()
+    (target.unwrap_or_else(|| panic!("WEFT_FUZZ_TARGET must be one of {names:?}")).make)()
 }
 
 thread_local! {

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use super::limits::MESSAGE_BYTES_MAX;
 use super::types::ErrorBody;
 
-/// Why a request got no answer.
+/// An error response of the admin API.
 #[derive(Debug)]
 pub(super) struct ApiError {
     status: StatusCode,
@@ -23,12 +23,12 @@ impl ApiError {
         Self { status, message: message.into(), published: None }
     }
 
-    /// The request itself is wrong; nothing was done.
+    /// Returns a 400 error, for an invalid request that had no effect.
     pub(super) fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// Not possible now.
+    /// Returns a 503 error, for a request that cannot be served at the moment.
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
@@ -37,7 +37,7 @@ impl ApiError {
         self.status
     }
 
-    /// How many of the request's keys had been published when it failed.
+    /// Records how many of the request's keys were published before it failed.
     pub(super) fn after_publishing(mut self, published: usize) -> Self {
         self.published = Some(published);
         self

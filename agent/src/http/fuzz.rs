@@ -17,33 +17,36 @@ use super::routes::router;
 use super::serve::Connection;
 use super::state::{Admin, Namespaces};
 
-/// Takes connections one after another: each input is all that a client sends. Whatever it is, the
-/// connection ends, and what comes back is HTTP or nothing.
+/// Returns a fuzz target that treats each input as everything a client sends on one connection.
+///
+/// For any input, the connection must end, and the response must be empty or HTTP.
 pub(crate) fn any_request() -> impl FnMut(&[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .expect("a runtime for a test");
-    let mesh = runtime.block_on(Mesh::standalone("test").start()).expect("it needs nothing");
+        .expect("failed to build the runtime");
+    let mesh = runtime
+        .block_on(Mesh::standalone("test").start())
+        .expect("failed to start a standalone mesh");
     let held = Namespaces::open(&mesh, &[], 0, None);
     let router = router(Admin::new(mesh, held, None));
     move |bytes| {
         let answers = TowerToHyperService::new(router.clone());
-        // As someone who is let in everywhere.
+        // A trusted connection can reach every route.
         let connection = Connection::new(true, None);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));
             answers.call(request)
         });
         let answer = runtime.block_on(async {
-            let (mut client, server) = UnixStream::pair().expect("a pair of sockets for a test");
+            let (mut client, server) = UnixStream::pair().expect("failed to create a socket pair");
             let served = http1::Builder::new()
                 .max_header_size(HEAD_BYTES_MAX)
                 .max_buf_size(READ_BUFFER_BYTES_MAX)
                 .max_headers(HEADERS_MAX)
                 .serve_connection(TokioIo::new(server), service);
             let asked = async {
-                // A refused client may find the connection closed.
+                // The server may close the connection early when it rejects a request.
                 let _ = client.write_all(bytes).await;
                 let _ = client.shutdown().await;
                 let mut answer = Vec::new();

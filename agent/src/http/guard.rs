@@ -41,13 +41,14 @@ pub(super) enum Access {
     Authenticated,
 }
 
-/// Who may do what.
+/// Enforces access rules, the limit on authenticated requests and the request timeout.
 pub(super) struct Guard {
     token: Option<BearerToken>,
     known: Arc<Semaphore>,
 }
 
-/// A request of someone who has shown a secret is under way, for as long as this lives.
+/// An authenticated request in flight. Occupies a request slot and protects its connection from
+/// eviction until dropped.
 #[derive(Debug)]
 pub(super) struct Known {
     _busy: Busy,
@@ -70,7 +71,9 @@ impl Guard {
         Arc::new(Self { token, known: Arc::new(Semaphore::new(KNOWN_REQUESTS_MAX)) })
     }
 
-    /// Checks a request, and bounds the time until its answer begins.
+    /// Validates and authorises a request, then runs its handler under the request timeout.
+    ///
+    /// The timeout ends when the response starts, so it does not limit streaming bodies.
     pub(super) async fn pass(
         self: Arc<Self>,
         access: Access,
@@ -85,7 +88,7 @@ impl Guard {
             }
         };
         if let Some(known) = &known {
-            // For an answer that goes on after it has begun.
+            // Streaming responses keep a clone, because they outlive the handler.
             request.extensions_mut().insert(Arc::clone(known));
         }
         let extra = ExtraTime::default();
@@ -101,7 +104,7 @@ impl Guard {
         })
     }
 
-    /// Lets in who has shown a secret, and others where none is needed.
+    /// Applies the access rule. Returns `None` if an unauthenticated request is allowed.
     fn admit(&self, access: Access, request: &Request) -> Result<Option<Known>, ApiError> {
         let connection = request.extensions().get::<Arc<Connection>>();
         let has_token = self.token.as_ref().is_some_and(|token| token.is_in(request.headers()));
@@ -158,7 +161,7 @@ fn check(request: &Request) -> Result<(), ApiError> {
         );
         return Err(ApiError::new(StatusCode::URI_TOO_LONG, message));
     }
-    // Further on, whatever is no text would be replaced by other characters without a word.
+    // The extractors would silently replace invalid UTF-8 with other characters.
     if !request.uri().path_and_query().is_none_or(|uri| is_text(uri.as_str())) {
         return Err(ApiError::bad_request(
             "the URL is not valid percent-encoded UTF-8; pass binary keys in key_hex",
@@ -167,7 +170,7 @@ fn check(request: &Request) -> Result<(), ApiError> {
     check_headers(request.headers())
 }
 
-/// Whether each escape is one, and all of it together is UTF-8.
+/// Returns whether every percent escape is well formed and the decoded bytes are UTF-8.
 fn is_text(uri: &str) -> bool {
     let mut parts = uri.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
@@ -208,7 +211,8 @@ fn check_headers(headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// `host` or `host:port`, with IPv6 in brackets.
+/// Returns whether `authority` is an IP address or `localhost`, with an optional port. IPv6
+/// addresses must be in brackets.
 fn is_address_or_localhost(authority: &str) -> bool {
     if let Some(rest) = authority.strip_prefix('[') {
         let Some((inner, port)) = rest.split_once(']') else { return false };
@@ -222,7 +226,7 @@ fn is_address_or_localhost(authority: &str) -> bool {
     (named || host.parse::<IpAddr>().is_ok()) && is_port(port, "")
 }
 
-/// A port that is there must be a number; when none is, nothing else may stand in its place.
+/// Returns whether `port` is a valid port number or, without a port, whether `trailing` is empty.
 fn is_port(port: Option<&str>, otherwise: &str) -> bool {
     port.map_or_else(|| otherwise.is_empty(), |port| port.parse::<u16>().is_ok())
 }
@@ -270,8 +274,8 @@ mod tests {
     fn origins() {
         let check = |origin: &'static str| {
             let mut headers = HeaderMap::new();
-            headers.insert(HOST, "127.0.0.1:7980".parse().expect("a value"));
-            headers.insert(ORIGIN, origin.parse().expect("a value"));
+            headers.insert(HOST, "127.0.0.1:7980".parse().expect("valid header value"));
+            headers.insert(ORIGIN, origin.parse().expect("valid header value"));
             check_headers(&headers).is_ok()
         };
         assert!(check("http://127.0.0.1:7980"));

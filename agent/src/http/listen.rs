@@ -17,12 +17,12 @@ use tracing::warn;
 
 use super::limits::ACCEPT_PAUSE;
 
-/// The name of the Unix socket beside an interface at `addr`; `None` where there is none.
+/// Returns the name of the Unix socket for an interface at `addr`, if it has one.
 pub(crate) fn socket_name(addr: SocketAddr) -> Option<String> {
     (cfg!(target_os = "linux") && addr.ip().is_loopback()).then(|| format!("weft/{addr}"))
 }
 
-/// The Unix socket beside an interface at `addr`; `None` where there is none.
+/// Returns the address of the Unix socket for an interface at `addr`, if it has one.
 pub(super) fn local_name(addr: SocketAddr) -> Option<LocalAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = socket_name(addr) {
@@ -34,21 +34,18 @@ pub(super) fn local_name(addr: SocketAddr) -> Option<LocalAddr> {
     None
 }
 
-/// What both kinds of streams can do.
+/// A TCP or Unix stream.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
-/// The interface's addresses, bound.
+/// The bound TCP and Unix listeners of the admin interface.
 pub(crate) struct Listeners {
     tcp: TcpListener,
     local: Option<UnixListener>,
 }
 
 impl Listeners {
-    /// Binds the TCP address, and the Unix socket beside it.
-    ///
-    /// # Errors
-    /// The address can't be used; the message names it.
+    /// Binds the TCP address and, if it has one, its Unix socket. The error names the address.
     pub(crate) async fn open(addr: SocketAddr) -> Result<Self, String> {
         let failed = |at: SocketAddr, error: io::Error| {
             format!("cannot listen on {at} for the admin interface: {error}")
@@ -63,17 +60,18 @@ impl Listeners {
         Ok(Self { tcp, local })
     }
 
-    /// The TCP address.
+    /// Returns the bound TCP address.
     pub(crate) fn addr(&self) -> io::Result<SocketAddr> {
         self.tcp.local_addr()
     }
 
-    /// What to tell those who come by TCP of the way that may need no token.
+    /// Returns the name of the Unix socket, which 401 responses suggest as an alternative to a
+    /// token.
     pub(super) fn socket_name(&self) -> Option<Arc<str>> {
         self.addr().ok().and_then(socket_name).map(Arc::from)
     }
 
-    /// The next connection, and whether its user needs no token.
+    /// Accepts the next connection, and returns whether it comes from a trusted local user.
     pub(super) async fn accept(&self) -> (Box<dyn Stream>, bool) {
         loop {
             let accepted = tokio::select! {
@@ -111,10 +109,11 @@ async fn accept_local(listener: Option<&UnixListener>) -> io::Result<UnixStream>
     }
 }
 
-/// What the kernel calls every user that the agent's user namespace does not know.
+/// The overflow UID, which the kernel reports for every user that is not mapped into the agent's
+/// user namespace.
 const UNKNOWN_UID: u32 = 65_534;
 
-/// Whether the other end is the agent's own user, or root.
+/// Returns whether the client runs as root or as the agent's own user.
 fn is_trusted(stream: &UnixStream) -> bool {
     let own = rustix::process::geteuid().as_raw();
     stream.peer_cred().is_ok_and(|peer| may_change(peer.uid(), own))
@@ -132,12 +131,12 @@ mod tests {
     fn only_root_and_the_agents_own_user_need_no_token() {
         assert!(may_change(0, 1000) && may_change(1000, 1000) && may_change(0, 0));
         assert!(!may_change(1001, 1000) && !may_change(1000, 0));
-        assert!(!may_change(UNKNOWN_UID, UNKNOWN_UID), "that may be anybody");
+        assert!(!may_change(UNKNOWN_UID, UNKNOWN_UID), "the overflow UID must not be trusted");
     }
 
     #[test]
     fn only_loopback_has_a_socket_of_its_own() {
-        let name = |addr: &str| local_name(addr.parse().expect("an address")).is_some();
+        let name = |addr: &str| local_name(addr.parse().expect("valid address")).is_some();
         assert_eq!(name("127.0.0.1:7980"), cfg!(target_os = "linux"));
         assert!(!name("10.0.0.5:7980") && !name("0.0.0.0:7980"));
     }

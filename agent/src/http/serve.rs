@@ -25,16 +25,17 @@ use super::limits::{
 use super::listen::{Listeners, Stream};
 use super::write_timeout::Timed;
 
-/// What is known of a connection; its requests carry it.
+/// Per-connection state, attached to each request as an extension.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// Its user needs no token.
+    /// Whether the client is a trusted local user, which needs no token.
     pub(super) trusted: bool,
-    /// The Unix socket beside the interface, if there is one.
+    /// The name of the interface's Unix socket, if it has one.
     pub(super) socket: Option<Arc<str>>,
-    /// It is being served after it has shown a secret.
+    /// Whether an authenticated request is in flight.
     busy: AtomicBool,
-    /// When it was accepted, or last served.
+    /// When the connection was accepted or last finished an authenticated request, in nanoseconds
+    /// of the monotonic clock.
     served_at: AtomicU64,
 }
 
@@ -44,13 +45,13 @@ impl Connection {
         Arc::new(Self { trusted, socket, busy: AtomicBool::new(false), served_at })
     }
 
-    // Flags and times publish nothing else: relaxed suffices.
+    // `Relaxed` suffices for `busy` and `served_at`, because they publish no other data.
     fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
     }
 }
 
-/// Keeps a connection while it lives.
+/// Protects a connection from eviction until dropped.
 #[derive(Debug)]
 pub(super) struct Busy(Arc<Connection>);
 
@@ -68,14 +69,14 @@ impl Drop for Busy {
     }
 }
 
-/// Serves until the future is dropped, which closes every connection.
+/// Serves connections until the future is dropped, which closes all of them.
 pub(crate) async fn serve(listeners: Listeners, router: Router) {
     let socket = listeners.socket_name();
     let mut tasks = JoinSet::new();
     let mut connections: Vec<(Arc<Connection>, AbortHandle)> = Vec::new();
     loop {
         let (stream, trusted) = listeners.accept().await;
-        // Finished ones are collected here, so neither grows beyond the number of places.
+        // Reap finished tasks, so that neither collection outgrows the connection limit.
         while tasks.try_join_next().is_some() {}
         connections.retain(|(_, task)| !task.is_finished());
         if connections.len() >= CONNECTIONS_MAX {
@@ -84,14 +85,14 @@ pub(crate) async fn serve(listeners: Listeners, router: Router) {
         let connection = Connection::new(trusted, socket.clone());
         let task = tasks.spawn(converse(stream, Arc::clone(&connection), router.clone()));
         connections.push((connection, task));
-        // A crowd at the door must not keep those inside from being served.
+        // Yield, so that a flood of new connections cannot starve the existing ones.
         tokio::task::yield_now().await;
     }
 }
 
-/// Ends the connection that was served longest ago and is not busy.
+/// Closes the least recently served connection that is not busy.
 fn give_way(connections: &mut Vec<(Arc<Connection>, AbortHandle)>) {
-    // So that there always is one.
+    // Guarantees that at least one connection can be evicted.
     const { assert!(KNOWN_REQUESTS_MAX < CONNECTIONS_MAX) };
     let idle = connections.iter().enumerate().filter(|(_, (each, _))| !each.is_busy());
     let oldest = idle.min_by_key(|(_, (each, _))| each.served_at.load(Ordering::Relaxed));

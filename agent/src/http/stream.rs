@@ -8,15 +8,15 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Bytes, HttpBody};
 use hyper::body::Frame;
 
-/// Makes chunks; `None` is the end.
+/// A source of body chunks. `None` ends the body.
 pub(super) trait Chunks: Send + 'static {
     fn next_chunk(&mut self) -> impl Future<Output = Option<Vec<u8>>> + Send;
 }
 
 type Step<C> = Pin<Box<dyn Future<Output = (C, Option<Vec<u8>>)> + Send>>;
 
-/// The body. A new chunk is begun when the previous one was handed over, so a reader that stalls
-/// stalls the maker, and nothing piles up here.
+/// A response body that requests the next chunk only after the previous one has been consumed. A
+/// stalled client therefore stalls the source, and nothing is buffered here.
 pub(super) struct ChunkBody<C> {
     step: Option<Step<C>>,
 }

@@ -7,12 +7,12 @@ use axum::http::header::AUTHORIZATION;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-/// Fewer can be guessed.
+/// Shorter tokens could be guessed.
 const TOKEN_BYTES_MIN: usize = 16;
-/// More is not a token.
+/// An upper bound that rejects input which is clearly not a token.
 const TOKEN_BYTES_MAX: usize = 1_024;
 
-/// What a request has to carry.
+/// The secret that clients send in the `Authorization` header.
 #[derive(Clone)]
 pub(crate) struct BearerToken(Zeroizing<String>);
 
@@ -23,7 +23,7 @@ impl fmt::Debug for BearerToken {
 }
 
 impl BearerToken {
-    /// Checks a token; spaces around it are left out.
+    /// Validates a token, ignoring surrounding whitespace.
     pub(crate) fn new(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let sane = (TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&text.len())
@@ -37,12 +37,12 @@ impl BearerToken {
         Ok(Self(Zeroizing::new(text.to_owned())))
     }
 
-    /// The text, for a request of our own.
+    /// Returns the secret, for use in an outgoing request.
     pub(crate) fn text(&self) -> &str {
         &self.0
     }
 
-    /// Whether the request carries it. The time this takes tells the token's length and no more.
+    /// Returns whether `headers` contain this token. Timing reveals only the token's length.
     pub(super) fn is_in(&self, headers: &HeaderMap) -> bool {
         let mut values = headers.get_all(AUTHORIZATION).iter();
         let (Some(value), None) = (values.next(), values.next()) else { return false };
@@ -57,10 +57,10 @@ mod tests {
 
     #[test]
     fn only_the_whole_token_opens() {
-        let token = BearerToken::new(" 0123456789abcdef\n").expect("valid");
+        let token = BearerToken::new(" 0123456789abcdef\n").expect("valid token");
         let is_in = |value: &'static str| {
             let mut headers = HeaderMap::new();
-            headers.insert(AUTHORIZATION, value.parse().expect("a value"));
+            headers.insert(AUTHORIZATION, value.parse().expect("valid header value"));
             token.is_in(&headers)
         };
         assert!(is_in("Bearer 0123456789abcdef") && is_in("bearer 0123456789abcdef"));

@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Passes everything through; a write that makes no progress for `patience` fails.
+/// Wraps a stream and fails any write that makes no progress for `timeout`.
 pub(super) struct Timed<S> {
     stream: S,
     patience: Duration,
-    /// Runs while a write waits.
+    /// The timer of the pending write, if there is one.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 

@@ -8,18 +8,18 @@ use super::entry::{Observed, Origin, Published};
 
 const PUBLISHED_MAGIC: u64 = u64::from_le_bytes(*b"weftpub1");
 const APPLIED_MAGIC: u64 = u64::from_le_bytes(*b"weftapp1");
-/// Magic, peer, boot.
+/// The header of a publish journal: magic number, peer and generation.
 const PUBLISHED_HEADER_WORDS: usize = 3;
-/// Hash, call time.
+/// An entry of a publish journal: key hash and call time.
 const PUBLISHED_ENTRY_WORDS: usize = 2;
-/// Magic.
+/// The header of a watcher journal: the magic number.
 const APPLIED_HEADER_WORDS: usize = 1;
-/// Kind, number of hashes, peer, boot, first number, time; then the hashes.
+/// A block header: kind, hash count, peer, generation, first sequence number and time. The hashes
+/// follow it.
 const BLOCK_WORDS: usize = 6;
-/// Above what any packet can carry; a greater number in a file means it is not a journal.
+/// More hashes than any packet can contain. A larger count means that the file is not a journal.
 const BLOCK_HASHES_MAX: u64 = 1 << 20;
-/// Enough that a watcher's burst needs one system call, small enough to sit in the second-level
-/// cache.
+/// Large enough to write a burst of events in one system call, and small enough for the L2 cache.
 const APPLIED_BUFFER_BYTES: usize = 256 * 1024;
 const WORD: usize = size_of::<u64>();
 
@@ -141,9 +141,9 @@ impl AppliedWriter {
 pub struct Tail {
     path: PathBuf,
     file: Option<File>,
-    /// The words before the first entry; empty until they could be read.
+    /// The header words. Empty until the whole header has been read.
     header: Vec<u64>,
-    /// Bytes read and not yet handed out: the front of an entry that is still being written.
+    /// Bytes read but not yet returned: the start of an entry that is still being written.
     pending: Vec<u8>,
 }
 
@@ -181,7 +181,7 @@ impl Tail {
             if count > BLOCK_HASHES_MAX {
                 return Err(self.corrupt(&format!("a block of {count} records")));
             }
-            // Checked just above: fits any usize.
+            // The check above ensures that `count` fits in a `usize`.
             let Some((hashes, after)) = body.split_at_checked(count as usize) else { break };
             each(match kind {
                 KIND_APPLIED => {
@@ -199,7 +199,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Reads to the present end of the file; the whole words that are now pending, header apart.
+    /// Reads to the current end of the file, and returns the complete pending words after the
+    /// header.
     fn read_on(&mut self, header_words: usize, magic: u64) -> io::Result<Vec<u64>> {
         if self.file.is_none() {
             match File::open(&self.path) {

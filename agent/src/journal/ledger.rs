@@ -1,16 +1,17 @@
 //! Delivery checker: compares the journals of all processes and reports lost records.
 //!
-//! In type names, a *life* is one process of one peer. The checker reads no files and no clock.
-//! [`Ledger`] documents the delivery rules.
+//! In public type names, a *life* is one process of one peer. The checker reads no files and no
+//! clock. [`Ledger`] documents the delivery rules.
 
 use std::collections::BTreeMap;
 
 use super::entry::{Observed, Origin, Published};
 
-/// The highest record number that is believed: 2^32 records are days of publishing at full speed,
-/// and a set of them is half a gigabyte.
+/// The highest plausible sequence number. 2^32 records take days to publish at full speed, and a
+/// bit set of them takes half a gigabyte.
 const SEQ_MAX: u64 = 1 << 32;
-/// Missing records named in a verdict: enough to look for, few enough to print.
+/// The maximum number of lost records listed in a verdict: enough to investigate, few enough to
+/// print.
 const EXAMPLES_MAX: usize = 10;
 
 /// Identifies one process in a [`Ledger`].
@@ -26,7 +27,7 @@ pub enum Owed {
     FromJoin,
 }
 
-/// Record numbers of one stream, as bits; number n is bit n - 1.
+/// A bit set of the sequence numbers of one stream. Number n is bit n - 1.
 #[derive(Clone, Debug, Default)]
 struct SeqSet {
     words: Vec<u64>,
@@ -34,7 +35,7 @@ struct SeqSet {
 }
 
 impl SeqSet {
-    /// Adds a number; false when it was there. Callers keep it between 1 and [`SEQ_MAX`].
+    /// Inserts `seq`, which must be between 1 and [`SEQ_MAX`]. Returns `false` if it was present.
     fn insert(&mut self, seq: u64) -> bool {
         let (word, bit) = Self::place(seq);
         if word >= self.words.len() {
@@ -56,14 +57,14 @@ impl SeqSet {
         self.len = self.words.iter().map(|bits| u64::from(bits.count_ones())).sum();
     }
 
-    /// The numbers from 1 to `last`, which is at most the length of a vector.
+    /// Returns the set of 1 to `last` inclusive. `last` is at most the length of a vector.
     fn up_to(last: usize) -> Self {
         let mut words = vec![u64::MAX; last / 64];
         words.push((1 << (last % 64)) - 1);
         Self { words, len: last as u64 }
     }
 
-    /// The numbers that are here and not in `other`, ascending.
+    /// Returns the numbers that are in `self` but not in `other`, in ascending order.
     fn minus<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = u64> + 'a {
         self.words.iter().enumerate().flat_map(|(index, mine)| {
             let mut bits = mine & !other.words.get(index).copied().unwrap_or(0);
@@ -77,12 +78,12 @@ impl SeqSet {
 
     fn place(seq: u64) -> (usize, u64) {
         let index = seq - 1;
-        // At most SEQ_MAX / 64: fits any usize.
+        // The word index is at most `SEQ_MAX / 64`, which fits in any `usize`.
         ((index / 64) as usize, 1 << (index % 64))
     }
 }
 
-/// One record a life applied, until its publish call is known too.
+/// An applied record that has not yet been matched with its publish call.
 #[derive(Clone, Copy, Debug)]
 struct Unmatched {
     origin: Origin,
@@ -91,17 +92,18 @@ struct Unmatched {
     at: u64,
 }
 
+/// The journal entries and counters of one process.
 #[derive(Clone, Debug)]
 struct LifeBook {
     name: String,
     alive: bool,
-    /// `None` until a joiner has joined.
+    /// The time from which the process must apply records. `None` until it has joined.
     owed_from: Option<u64>,
     origin: Option<Origin>,
     published: Vec<Published>,
     applied: BTreeMap<Origin, SeqSet>,
     unmatched: Vec<Unmatched>,
-    /// What was applied before this is all in `applied`.
+    /// Every record applied before this time is in `applied`.
     up_to: u64,
     latencies: Vec<u64>,
     duplicates: u64,
@@ -275,18 +277,18 @@ impl Ledger {
         std::mem::take(&mut self.lives[life.0].latencies)
     }
 
-    /// Compares what `life` applied with the publishers' journals, as far as they are known.
+    /// Matches the records that `life` applied with the publish calls known so far.
     fn settle(&mut self, life: LifeId) {
         let mut unmatched = std::mem::take(&mut self.lives[life.0].unmatched);
         unmatched.retain(|record| !self.matches(life, *record));
         self.lives[life.0].unmatched = unmatched;
     }
 
-    /// Compares a record with its publisher's journal; false when that part is not there yet.
+    /// Checks a record against its publish call. Returns `false` if it cannot be checked yet.
     fn matches(&mut self, life: LifeId, record: Unmatched) -> bool {
         let Some(owed_from) = self.lives[life.0].owed_from else { return false };
         let Some(&publisher) = self.by_origin.get(&record.origin) else { return false };
-        // Between 1 and SEQ_MAX, see `observed`.
+        // `observed` ensures that `seq` is between 1 and `SEQ_MAX`.
         let index = (record.seq - 1) as usize;
         let Some(&published) = self.lives[publisher.0].published.get(index) else { return false };
         let book = &mut self.lives[life.0];
@@ -328,9 +330,10 @@ impl Ledger {
         verdict
     }
 
-    /// Records `life` says it applied although nobody's journal can have them.
+    /// Counts the records that `life` applied but that no journal lists as published.
     ///
-    /// The one record that a kill leaves between return and journal is not among them.
+    /// A killed publisher is allowed one extra record, because it may have died between the return
+    /// of the call and the journal write.
     fn unpublished(&self, life: LifeId) -> u64 {
         let impossible = |record: &&Unmatched| match self.by_origin.get(&record.origin) {
             None => true,
@@ -343,6 +346,7 @@ impl Ledger {
         self.lives[life.0].unmatched.iter().filter(impossible).count() as u64
     }
 
+    /// Adds the published, unsent and lost records of one stream to `verdict`.
     fn judge_stream(&self, origin: Origin, publisher: LifeId, verdict: &mut Verdict) {
         let from = &self.lives[publisher.0];
         let mut issued = SeqSet::up_to(from.published.len());
@@ -384,8 +388,10 @@ impl Ledger {
         }
     }
 
-    /// When record `seq` of the stream `origin` was published; at the latest, where the journal of
-    /// its publisher, `from`, lacks it, when someone applied it.
+    /// Returns when record `seq` of `origin` was published.
+    ///
+    /// If the publisher's journal lacks the record, returns an upper bound: the earliest time at
+    /// which any process applied it.
     fn called_at(&self, from: &LifeBook, origin: Origin, seq: u64) -> u64 {
         if let Some(published) = from.published.get((seq - 1) as usize) {
             return published.called_at;

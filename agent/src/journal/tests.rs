@@ -10,12 +10,12 @@ use super::*;
 const A: Origin = Origin { peer: 0xa, boot: 1 };
 const B: Origin = Origin { peer: 0xb, boot: 1 };
 
-/// What record `seq` of any test stream says: a hash that differs from its neighbours'.
+/// Returns the key hash of record `seq` in any test stream. Adjacent records have different hashes.
 fn hash(seq: u64) -> u64 {
     seq.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Record `seq` is published at this time and applied one step later.
+/// Returns the publish time of record `seq`. [`apply`] applies it 7 ns later.
 fn called_at(seq: u64) -> u64 {
     seq * 100
 }
@@ -35,7 +35,7 @@ fn apply(ledger: &mut Ledger, life: LifeId, origin: Origin, seqs: impl IntoItera
     }
 }
 
-/// Three lives; the first publishes 200 records, which the others have applied.
+/// Returns a ledger of three processes, all of which have applied 200 records of the first.
 fn healthy() -> (Ledger, [LifeId; 3]) {
     let mut ledger = Ledger::default();
     let lives = ["a", "b", "c"].map(|name| ledger.add(name, Owed::Everything));
@@ -69,14 +69,14 @@ fn journals_come_back_as_they_were_written() {
     writer.applied(A, 5, 1_000, &[7, 8, 9]).unwrap();
     writer.flushed().unwrap();
     writer.lagged(12).unwrap();
-    assert_eq!(observations(&mut tail), [], "nothing was flushed");
+    assert_eq!(observations(&mut tail), [], "entries are buffered until a flush");
     writer.flush(1_500).unwrap();
     let applied = Observed::Applied { origin: A, first_seq: 5, at: 1_000, hashes: vec![7, 8, 9] };
     assert_eq!(
         observations(&mut tail),
         [applied, Observed::Flushed, Observed::Lagged(12), Observed::UpTo(1_500)]
     );
-    assert_eq!(observations(&mut tail), [], "nothing is handed out twice");
+    assert_eq!(observations(&mut tail), [], "entries are returned only once");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn other_files_are_refused() {
     let path = dir.path().join("huge");
     AppliedWriter::create(&path).unwrap();
     append(&path, &bytes_of(&[KIND_APPLIED, u64::MAX, 0, 0, 1, 0]));
-    assert!(Tail::new(path).observed(|_| {}).is_err(), "no block is that long");
+    assert!(Tail::new(path).observed(|_| {}).is_err(), "the block is too long");
 }
 
 fn append(path: &Path, bytes: &[u8]) {
@@ -155,7 +155,7 @@ fn a_healthy_mesh_has_lost_nothing() {
     let applied: Vec<u64> = verdict.lives.iter().map(|life| life.applied).collect();
     assert_eq!(applied, [0, 200, 200], "own records are not counted as applied");
     assert_eq!(ledger.latencies(lives[1]), [7; 200]);
-    assert!(ledger.latencies(lives[1]).is_empty(), "each is handed out once");
+    assert!(ledger.latencies(lives[1]).is_empty(), "latencies are returned only once");
     assert!(ledger.latencies(lives[0]).is_empty(), "own records have no latency");
 }
 
@@ -173,7 +173,7 @@ fn a_planted_loss_is_found() {
     assert_eq!(named, [64, 65, 200]);
 
     apply(&mut ledger, b, A, [64, 65, 200]);
-    assert_eq!(ledger.verdict().lost, 0, "it was repaired");
+    assert_eq!(ledger.verdict().lost, 0, "the loss was repaired");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn what_only_the_killed_knew_is_untold_and_what_a_survivor_knows_is_owed() {
     let mut ledger = Ledger::default();
     let [a, b, c] = ["a", "b", "c"].map(|name| ledger.add(name, Owed::Everything));
     publish(&mut ledger, a, A, 10);
-    // The dead's own view does not count as told.
+    // Records that only the killed publisher applied do not count as delivered.
     apply(&mut ledger, a, A, 1..=10);
     apply(&mut ledger, b, A, 1..=8);
     apply(&mut ledger, c, A, 1..=6);
@@ -213,7 +213,7 @@ fn a_kill_between_return_and_journal_is_one_record_and_owed_to_all() {
 
     apply(&mut ledger, b, A, [202]);
     apply(&mut ledger, c, A, [202]);
-    assert_eq!(ledger.verdict().wrong(), 2, "a second one can't be explained by the kill");
+    assert_eq!(ledger.verdict().wrong(), 2, "a kill explains only one unjournalled record");
 }
 
 #[test]
@@ -233,8 +233,8 @@ fn a_joiner_is_owed_what_came_after_it_joined() {
     let late = ledger.add("d", Owed::FromJoin);
     apply(&mut ledger, late, A, 120..=149);
     let before = ledger.verdict().lives[3].clone();
-    assert_eq!((before.missing, before.before_join), (0, 170), "it has not joined yet");
-    assert!(ledger.latencies(late).is_empty(), "so nothing is known about its latencies");
+    assert_eq!((before.missing, before.before_join), (0, 170), "the process has not joined yet");
+    assert!(ledger.latencies(late).is_empty(), "no latencies before joining");
 
     ledger.joined(late, called_at(141));
     let verdict = ledger.verdict();
@@ -275,11 +275,11 @@ fn contradictions_and_repetitions_are_counted() {
     };
     ledger.observed(c, strange(A, 0, 0, 1));
     ledger.observed(c, strange(A, u64::MAX, 0, 1));
-    assert_eq!(ledger.verdict().wrong(), 2, "impossible numbers");
+    assert_eq!(ledger.verdict().wrong(), 2, "sequence numbers out of range");
     ledger.observed(c, strange(B, 1, 0, 1));
-    assert_eq!(ledger.verdict().wrong(), 3, "a stream nobody published");
+    assert_eq!(ledger.verdict().wrong(), 3, "unknown stream");
     ledger.observed(c, strange(A, 201, 0, 1));
-    assert_eq!(ledger.verdict().wrong(), 4, "a record nobody published");
+    assert_eq!(ledger.verdict().wrong(), 4, "unpublished record");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn behind_counts_only_what_the_journal_could_have_had() {
     let [a, b] = ["a", "b"].map(|name| ledger.add(name, Owed::Everything));
     publish(&mut ledger, a, A, 100);
     apply(&mut ledger, b, A, 1..=50);
-    assert_eq!(ledger.verdict().lives[1].behind, 0, "nothing is known about any moment");
+    assert_eq!(ledger.verdict().lives[1].behind, 0, "the journal was never flushed");
     ledger.observed(b, Observed::UpTo(called_at(60) + 1));
     let life = ledger.verdict().lives[1].clone();
     assert_eq!((life.behind, life.missing), (10, 50));

@@ -7,7 +7,7 @@ use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt;
 
-/// How log lines look.
+/// The output format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFormat {
     Text,
@@ -26,8 +26,8 @@ impl FromStr for LogFormat {
     }
 }
 
-/// The words that stand for a level. The subscriber would take anything else for a target's name
-/// and log nothing without a word.
+/// The valid level names. The subscriber would treat any other word as a target name and silently
+/// log nothing.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 fn filter(directives: &str) -> Result<EnvFilter, String> {
@@ -44,24 +44,19 @@ fn filter(directives: &str) -> Result<EnvFilter, String> {
     })
 }
 
-/// Whether `directives` would be accepted by [`start`].
-///
-/// # Errors
-/// The rest of a sentence that says what is expected.
+/// Checks that [`start`] would accept `directives`. The error describes the expected syntax.
 pub(crate) fn check_filter(directives: &str) -> Result<(), String> {
     filter(directives).map(|_| ())
 }
 
-/// Lines that wait for stderr. Some seconds of a busy log, a megabyte or two; whoever reads slower than
-/// that loses lines, and never holds up the mesh.
+/// The capacity of the log queue: a few seconds of heavy logging, or one to two megabytes. If
+/// stderr is slower than that, lines are dropped so that logging never blocks the mesh.
 const LINES_MAX: usize = 8_192;
 
-/// Sends log lines to stderr from now on, by a thread of its own. What can't be written there is lost.
-/// The first call counts; later ones change nothing. Dropping the guard writes what waits, for a second
-/// at most.
+/// Installs the global subscriber, which writes to stderr from a dedicated thread.
 ///
-/// # Errors
-/// As [`check_filter`].
+/// Lines that cannot be written are dropped. Only the first call has an effect. Dropping the guard
+/// flushes the queue for at most one second. Fails if [`check_filter`] rejects `directives`.
 pub(crate) fn start(directives: &str, format: LogFormat) -> Result<WorkerGuard, String> {
     let filter = filter(directives)?;
     let (writer, guard) = NonBlockingBuilder::default()
@@ -72,18 +67,18 @@ pub(crate) fn start(directives: &str, format: LogFormat) -> Result<WorkerGuard, 
     let builder = fmt()
         .with_env_filter(filter)
         .with_writer(writer)
-        // It would tell stderr that stderr can't be written to, and panic when that fails.
+        // Otherwise a failed write to stderr is reported on stderr, which panics if it fails too.
         .log_internal_errors(false);
     let started = match format {
         LogFormat::Text => builder.with_ansi(colours()).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
-    // Only tests start a second agent in one process; its lines go where the first one's go.
+    // Only tests start a second agent in one process. It shares the first agent's subscriber.
     drop(started);
     Ok(guard)
 }
 
-/// Colours for people: a terminal, and nobody asked for plain text (see no-color.org).
+/// Returns whether stderr is a terminal and `NO_COLOR` is unset or empty (see no-color.org).
 fn colours() -> bool {
     let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     std::io::stderr().is_terminal() && !set("NO_COLOR")

@@ -4,8 +4,8 @@
 
 use weft::{Family, MetricKind};
 
-/// Ticks per second in `/proc/self/stat`. The kernel fixes this for user space on every
-/// architecture that we run on, whatever its own timer does.
+/// The unit of CPU times in `/proc/self/stat` (`USER_HZ`). It is the same on every supported
+/// architecture, regardless of the kernel's timer frequency.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Fields of `/proc/self/stat`, counted from the one after the command's closing parenthesis.
@@ -13,7 +13,7 @@ const FIELD_USER_TICKS: usize = 11;
 const FIELD_SYSTEM_TICKS: usize = 12;
 const FIELD_THREADS: usize = 17;
 
-/// CPU time, memory, threads and open files.
+/// Returns the metrics for CPU time, memory, threads and open files.
 pub(crate) fn families() -> Vec<Family> {
     let mut families = Vec::new();
     let mut add = |name, help, kind, value: f64| {
@@ -53,9 +53,9 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// Seconds of processor time, and threads.
+/// Parses `/proc/self/stat` into CPU seconds and the number of threads.
 fn stat(text: &str) -> Option<(f64, f64)> {
-    // The command may hold spaces and parentheses; nothing after it does.
+    // The command name may contain spaces and parentheses; the fields after it cannot.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<u32>().ok();
     let ticks = f64::from(number(FIELD_USER_TICKS)?) + f64::from(number(FIELD_SYSTEM_TICKS)?);

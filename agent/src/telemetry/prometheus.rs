@@ -11,7 +11,7 @@ use weft::{Family, MetricKind};
 /// The content type that scrapers expect.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The whole answer to a scrape.
+/// Renders the body of a scrape response.
 pub(crate) fn render(families: &[Family]) -> String {
     let mut out = String::new();
     for family in families {
@@ -36,7 +36,7 @@ fn write_family(out: &mut String, family: &Family) -> fmt::Result {
     }
     for (labels, times) in times {
         let (count, sum) = times.total();
-        // Widening: exact to 2^53.
+        // Counts convert to `f64` exactly up to 2^53.
         let bounds = times.cumulative().map(|(bound, count)| (Number(bound).to_string(), count));
         for (bound, count) in bounds.chain([("+Inf".to_owned(), count)]) {
             let mut labels = labels.clone();
@@ -70,7 +70,8 @@ fn write_sample(
     writeln!(out, " {}", Number(value))
 }
 
-/// Help texts escape backslash and line feed; label values the quote too.
+/// Escapes backslashes and line feeds, and also double quotes if `quote` is set, as label values
+/// require.
 fn write_escaped(out: &mut String, text: &str, quote: bool) -> fmt::Result {
     for c in text.chars() {
         match c {
@@ -88,7 +89,7 @@ fn is_metric_name(name: &str) -> bool {
     name.bytes().next().is_some_and(first) && name.bytes().all(|b| first(b) || b.is_ascii_digit())
 }
 
-/// The format's spelling of the numbers that Rust spells otherwise.
+/// Formats a float, using the Prometheus spellings of NaN and infinity.
 struct Number(f64);
 
 impl fmt::Display for Number {

@@ -1,4 +1,4 @@
-//! Makes inputs out of a corpus, and watches what a decoder allocates for each.
+//! A mutation fuzzer that derives inputs from a corpus and bounds the heap usage of each.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use weft_agent::hostile::{Decoder, Target};
 
-/// Beyond what it held before, a decoder may hold this while it looks at one input: chitchat
-/// unpacks a message of 64 KiB to 16 MiB at most.
+/// The maximum heap growth while a target processes one input. chitchat decompresses a 64 KiB
+/// message to at most 16 MiB.
 const INPUT_HEAP_MAX: usize = 32 << 20;
-/// Inputs are not longer: above the largest datagram, and enough for a request.
+/// The maximum input length: more than the largest datagram, and enough for an HTTP request.
 const INPUT_BYTES_MAX: usize = 4_096;
 
 thread_local! {
@@ -19,33 +19,33 @@ thread_local! {
     static PEAK: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, with a count for each thread.
+/// Wraps the system allocator and tracks live and peak bytes per thread.
 pub(crate) struct Counting;
 
 fn grew(bytes: usize) {
-    // A thread that is ending has no count any more, and needs none.
+    // The thread-locals are unavailable during thread exit, when the count is not needed.
     let _ = LIVE.try_with(|live| {
         live.set(live.get().wrapping_add(bytes));
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(live.get())));
     });
 }
 
-// SAFETY: all of it is the system's; counting allocates nothing.
+// SAFETY: every call is forwarded to `System`, and the counting does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         grew(layout.size());
-        // SAFETY: the caller's promise is handed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         let _ = LIVE.try_with(|live| live.set(live.get().saturating_sub(layout.size())));
-        // SAFETY: the caller's promise is handed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(at, layout) }
     }
 }
 
-/// Splitmix64: what an input is made of follows from a number.
+/// A small deterministic random number generator, so that a seed reproduces its inputs.
 pub(crate) struct Dice(u64);
 
 impl Dice {
@@ -61,17 +61,17 @@ impl Dice {
     }
 
     fn below(&mut self, n: usize) -> usize {
-        usize::try_from(self.next() % n.max(1) as u64).expect("below a usize")
+        usize::try_from(self.next() % n.max(1) as u64).expect("the result is less than a usize")
     }
 }
 
-/// The samples of a decoder, from its folder.
+/// Reads the samples of a fuzz target from its corpus directory.
 pub(crate) fn corpus(target: &Target) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target.name);
     let entries = std::fs::read_dir(&folder).unwrap_or_else(|e| panic!("{folder:?}: {e}"));
-    let mut paths: Vec<_> = entries.map(|entry| entry.expect("readable").path()).collect();
+    let mut paths: Vec<_> = entries.map(|entry| entry.expect("read corpus entry").path()).collect();
     paths.sort();
-    paths.iter().map(|path| std::fs::read(path).expect("readable")).collect()
+    paths.iter().map(|path| std::fs::read(path).expect("read corpus file")).collect()
 }
 
 const ODD_NUMBERS: [u64; 12] = [
@@ -89,7 +89,7 @@ const ODD_NUMBERS: [u64; 12] = [
     4_096,
 ];
 
-/// An input: mostly a sample, changed in a few places.
+/// Generates an input in `out`: usually a corpus sample with a few mutations.
 pub(crate) fn input(dice: &mut Dice, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
     out.clear();
     match dice.below(16) {
@@ -112,7 +112,7 @@ fn change(dice: &mut Dice, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
         2 if !out.is_empty() => out[at] = dice.next().to_le_bytes()[0],
         3 => out.truncate(at),
         4 => {
-            // A number of some width, where numbers are likely to stand.
+            // Write a boundary value at an aligned offset, where an integer field is likely.
             let (width, odd) = ([1, 2, 4, 8][dice.below(4)], ODD_NUMBERS[dice.below(12)]);
             let at = at & !(width - 1);
             if let Some(place) = out.get_mut(at..at + width) {
@@ -134,28 +134,29 @@ fn change(dice: &mut Dice, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
     }
 }
 
-/// Gives one input to a decoder.
+/// Runs a fuzz target on one input.
 ///
 /// # Panics
-/// When the property does not hold; says for which decoder and input.
+///
+/// Panics with the target's name and the input if the target panics or exceeds the heap limit.
 pub(crate) fn give(target: &Target, decoder: &mut Decoder, input: &[u8]) {
     let before = LIVE.get();
     PEAK.set(before);
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| decoder(input)));
     let held = PEAK.get().saturating_sub(before);
     let hex = || hex::encode(input);
-    assert!(outcome.is_ok(), "{}: a finding: {}", target.name, hex());
-    assert!(held <= INPUT_HEAP_MAX, "{}: {held} bytes held for {}", target.name, hex());
+    assert!(outcome.is_ok(), "{}: panicked on input {}", target.name, hex());
+    assert!(held <= INPUT_HEAP_MAX, "{}: allocated {held} bytes for input {}", target.name, hex());
 }
 
-/// What a run has seen.
+/// Statistics of a fuzzing run.
 pub(crate) struct Report {
     pub(crate) inputs: u64,
     pub(crate) time: Duration,
     pub(crate) slowest: Duration,
 }
 
-/// Gives so many inputs to a fresh decoder.
+/// Runs a new instance of `target` on `inputs` generated inputs.
 pub(crate) fn run(target: &Target, seed: u64, inputs: u64) -> Report {
     let corpus = corpus(target);
     let (mut dice, mut decoder, mut bytes) = (Dice::new(seed), (target.make)(), Vec::new());

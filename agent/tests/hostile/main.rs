@@ -1,8 +1,9 @@
-//! Hostile bytes: every decoder under one property, with the corpus in `fuzz/corpus`.
+//! Runs every fuzz target on the corpus in `fuzz/corpus` and on mutations of it.
 //!
-//! No panic, no more memory than a bound, no change of state by what is not authenticated and valid.
-//! The functions are `weft_agent::hostile`'s; libFuzzer's targets in `fuzz/` call the same. A long run:
-//! `WEFT_FUZZ_INPUTS=100000000 cargo test --release --test hostile -- --ignored --nocapture`.
+//! No input may cause a panic or exceed the heap limit, and only valid, authenticated input may
+//! change state. The targets come from `weft_agent::hostile` and are shared with libFuzzer in
+//! `fuzz/`. For a long run, use `WEFT_FUZZ_INPUTS=100000000 cargo test --release --test hostile --
+//! --ignored --nocapture`.
 
 mod engine;
 
@@ -15,12 +16,13 @@ use weft_agent::hostile::{section_kinds, targets};
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// What a run of CI gives to each decoder; a connection costs a hundred times as much as a packet.
+/// Inputs per target in CI. The HTTP target gets fewer, because a connection costs a hundred times
+/// as much as a packet.
 const CASES: u32 = 3_000;
 const CONNECTIONS: u32 = 300;
-/// What a long run gives to all of them together.
+/// The total number of inputs of a long run, across all targets.
 const LONG_RUN_INPUTS: u64 = 100_000_000;
-/// One input in so many of a long run is a connection.
+/// In a long run, one in this many inputs goes to the HTTP target.
 const CONNECTION_SHARE: u64 = 400;
 
 #[test]
@@ -35,7 +37,7 @@ fn the_corpus_is_replayed_and_has_samples_for_every_decoder() {
     }
 }
 
-/// The kinds of the sections in a packet's body.
+/// Returns the kinds of the sections in a packet body.
 fn kinds(mut body: &[u8]) -> Vec<u8> {
     let mut kinds = Vec::new();
     while let Some((header, rest)) = body.split_first_chunk::<8>() {
@@ -48,9 +50,10 @@ fn kinds(mut body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn the_corpus_has_samples_of_every_kind_of_section() {
-    // A body begins with 16 bytes of prelude, which the Byzantine member's packets get later.
+    // A body starts with a 16-byte prelude, which the `byzantine` target adds to its inputs itself.
     for (name, prelude) in [("sections", 16), ("byzantine", 0)] {
-        let target = targets().into_iter().find(|target| target.name == name).expect("a decoder");
+        let target =
+            targets().into_iter().find(|target| target.name == name).expect("the target exists");
         let samples = corpus(&target);
         let there: Vec<u8> = samples.iter().flat_map(|sample| kinds(&sample[prelude..])).collect();
         let lacking: Vec<u8> = section_kinds().filter(|kind| !there.contains(kind)).collect();
@@ -84,7 +87,7 @@ fn any_bytes_are_harmless_to_every_decoder() {
 }
 
 #[test]
-#[ignore = "a long run; see the head of this file"]
+#[ignore = "long-running; see the module documentation"]
 fn a_long_run_over_all_decoders() {
     let setting = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let all = setting("WEFT_FUZZ_INPUTS").unwrap_or(LONG_RUN_INPUTS);

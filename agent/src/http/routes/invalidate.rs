@@ -77,7 +77,7 @@ pub(super) async fn invalidate(
     wait(&admin, &request, &extra_time, all).await
 }
 
-/// Refuses what names other regions, and would not get there.
+/// Rejects a request that targets other regions but could not be forwarded to them.
 async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(), ApiError> {
     let InvalidateRequest { namespace, only_regions, only_peers, only_zones, .. } = request;
     let Some(named) = only_regions.as_ref().filter(|named| !named.is_empty()) else {
@@ -95,7 +95,7 @@ async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(),
     check_targets(admin, named).await
 }
 
-/// Describes the ways in which a valid request probably misses the entries that it is meant for.
+/// Returns warnings about a valid request that probably misses its intended entries.
 fn warnings(admin: &Admin, request: &InvalidateRequest) -> Vec<String> {
     let namespace = &request.namespace;
     let replicated = find_replica(&admin.mesh, namespace).map(|peer| {
@@ -117,7 +117,7 @@ fn warnings(admin: &Admin, request: &InvalidateRequest) -> Vec<String> {
     [replicated, list, decomposed].into_iter().flatten().collect()
 }
 
-/// Publishes the parts of a request, and waits for other regions if the request asks for that.
+/// Publishes the invalidations of a request, and waits for other regions if requested.
 async fn wait<K: AsRef<[u8]> + Send>(
     admin: &Admin,
     request: &InvalidateRequest,
@@ -179,7 +179,7 @@ async fn publish<K: AsRef<[u8]> + Send>(
     Ok(InvalidateAnswer { acks, ..InvalidateAnswer::new(published) })
 }
 
-/// With all that the request says besides what goes.
+/// Applies the request's options, such as its reason, priority and targets, to one invalidation.
 fn said<'a, K: AsRef<[u8]>>(
     request: &InvalidateRequest,
     mut invalidate: Invalidate<'a, K>,
@@ -198,7 +198,8 @@ fn said<'a, K: AsRef<[u8]>>(
     invalidate.priority((*priority).into()).only_peers(only_peers).only_zones(only_zones)
 }
 
-/// What is to be waited for; refused before anything is published if it can't be had.
+/// Applies the request's acknowledgement options. Fails before anything is published if they cannot
+/// be satisfied.
 fn acked<'a>(request: &InvalidateRequest, acked: Acked<'a>) -> Result<Acked<'a>, ApiError> {
     let timeout = request.timeout_ms.map_or(ACK_TIMEOUT_MAX, Duration::from_millis);
     if timeout > ACK_TIMEOUT_MAX {
@@ -224,7 +225,8 @@ pub(super) struct AcksQuery {
     seq: u64,
 }
 
-/// Who has applied a record of this agent by now, and which live peers have not.
+/// Handles `GET /v1/acks`: lists the peers that have applied one of this agent's records, and the
+/// live peers that have not.
 pub(super) async fn acks(
     State(admin): State<Admin>,
     query: Result<Query<AcksQuery>, QueryRejection>,

@@ -15,13 +15,13 @@ use crate::http::error::ApiError;
 use crate::http::state::Admin;
 use crate::http::types::{AddKeyRequest, KeyIdRequest, KeysDocument};
 
-/// `GET /v1/keys`.
+/// Handles `GET /v1/keys`.
 pub(super) async fn list(State(admin): State<Admin>) -> Json<KeysDocument> {
     admin.refresh().await;
     Json(KeysDocument::new(&admin.mesh.status()))
 }
 
-/// `POST /v1/keys/add`.
+/// Handles `POST /v1/keys/add`.
 pub(super) async fn add(
     State(admin): State<Admin>,
     request: Result<JsonBody<AddKeyRequest>, ApiError>,
@@ -43,7 +43,7 @@ pub(super) async fn add(
     Ok(list(State(admin)).await)
 }
 
-/// `POST /v1/keys/use`.
+/// Handles `POST /v1/keys/use`.
 pub(super) async fn use_key(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<KeyIdRequest>,
@@ -54,7 +54,7 @@ pub(super) async fn use_key(
     Ok(list(State(admin)).await)
 }
 
-/// `POST /v1/keys/drop`.
+/// Handles `POST /v1/keys/drop`.
 pub(super) async fn drop_key(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<KeyIdRequest>,

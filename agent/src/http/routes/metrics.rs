@@ -90,11 +90,11 @@ mod tests {
     use weft::Metrics;
     use weft::{CacheStats, ReplicatedMetrics};
 
-    /// What `docs/reference/metrics.md` lists.
+    /// The metrics reference, which must list exactly the exported metrics.
     const DOCUMENT: &str =
         include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md"));
 
-    /// Everything that a process with a cache can show.
+    /// Returns every metric family that a process with a cache can export.
     fn all_families() -> Vec<Family> {
         let mut metrics = Metrics::default();
         metrics.caches = vec![("users".to_owned(), CacheStats::default())];
@@ -122,37 +122,39 @@ mod tests {
         let mut command = Command::new("promtool");
         command.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut promtool = command.stderr(Stdio::piped()).spawn().expect(
-            "promtool is there: scripts/test.sh fetches it, from the Debian package prometheus",
+            "promtool is required; scripts/test.sh fetches it from Debian's prometheus package",
         );
-        let mut input = promtool.stdin.take().expect("it is piped");
-        input.write_all(prometheus::render(&all_families()).as_bytes()).expect("it reads");
+        let mut input = promtool.stdin.take().expect("stdin is piped");
+        input
+            .write_all(prometheus::render(&all_families()).as_bytes())
+            .expect("failed to write to promtool");
         drop(input);
-        let output = promtool.wait_with_output().expect("our own child");
+        let output = promtool.wait_with_output().expect("failed to wait for promtool");
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && said.is_empty(), "{said}");
     }
 
     #[test]
     fn prometheus_can_read_the_expressions_in_the_document() {
-        let tables = DOCUMENT.split_once("## Rates").expect("it has such a part").1;
+        let tables = DOCUMENT.split_once("## Rates").expect("the reference has a Rates section").1;
         let expressions = tables.lines().filter(|line| line.starts_with('|')).filter_map(|line| {
             let code = line.split('`').nth(1)?;
-            Some(code.replace("\\|", "|")) // as a table wants it
+            Some(code.replace("\\|", "|")) // Markdown tables escape pipes
         });
         let rules: Vec<_> = expressions
             .enumerate()
             .map(|(number, expr)| json!({"record": format!("weft:rule{number}"), "expr": expr}))
             .collect();
         assert!(rules.len() > 10, "{rules:?}");
-        let file = tempfile::NamedTempFile::new().expect("a file");
+        let file = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
         let groups = json!({"groups": [{"name": "weft", "rules": rules}]});
-        fs::write(&file, groups.to_string()).expect("there is room");
+        fs::write(&file, groups.to_string()).expect("failed to write the rules");
         let checked = Command::new("promtool").args(["check", "rules"]).arg(file.path()).output();
-        let checked = checked.expect("promtool is there");
+        let checked = checked.expect("promtool must be installed");
         assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
     }
 
-    /// How a metric stands in the document.
+    /// Formats a metric family as its row in the reference.
     fn row(family: &Family) -> String {
         let kind = match family.kind {
             MetricKind::Counter => "counter",

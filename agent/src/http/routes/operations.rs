@@ -56,7 +56,7 @@ pub(in crate::http) async fn admit<'a>(
     admin.waits.try_acquire().map_err(full)
 }
 
-/// With all that the request says besides the stage.
+/// Applies the request's options, other than the stage, to `wait`.
 pub(super) fn as_asked<'a>(mut wait: Wait<'a>, asked: &WaitRequest) -> Wait<'a> {
     if !asked.regions.is_empty() {
         wait = wait.in_regions(&asked.regions);
@@ -66,7 +66,7 @@ pub(super) fn as_asked<'a>(mut wait: Wait<'a>, asked: &WaitRequest) -> Wait<'a> 
     asked.timeout_ms.map(Duration::from_millis).into_iter().fold(wait, Wait::timeout)
 }
 
-/// That the time is up is an answer too.
+/// Runs `wait` and builds the response. A timeout is a regular response, not an error.
 pub(super) async fn answer(wait: Wait<'_>) -> Result<OperationAnswer, ApiError> {
     match wait.await {
         Ok(operation) => Ok(OperationAnswer::new(operation, Some(true))),
@@ -97,7 +97,7 @@ pub(super) async fn follow(
     answer(as_asked(regions.wait_for(&id, asked.stage), &asked)).await.map(Json)
 }
 
-/// Other limits of health than the usual ones.
+/// Query parameters that override the default health thresholds.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RulesQuery {

@@ -14,25 +14,25 @@ use crate::http::params;
 use crate::http::state::Admin;
 use crate::http::types::InvalidateAnswer;
 
-/// `POST /v1/lease`.
+/// The body of `POST /v1/lease`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LeaseRequest {
     pub(crate) namespace: String,
     /// The lease's name.
     pub(crate) name: String,
-    /// For how long it lives from now on; with 0 it is over.
+    /// The lifetime of the lease from now. 0 revokes it.
     pub(crate) lifetime_ms: u64,
 }
 
-/// `POST /v1/publish`.
+/// The body of `POST /v1/publish`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MessageRequest {
     pub(crate) namespace: String,
-    /// What it is about.
+    /// The key that the message refers to.
     pub(crate) key: String,
-    /// What it says; or the same as hexadecimal digits.
+    /// The payload as text. Binary payloads use `message_hex` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) message: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,7 +61,7 @@ pub(super) async fn publish(
     published(admin.mesh.publish(&namespace, key, message)).await
 }
 
-/// Waits for room, and not for ever.
+/// Runs a publish call, waiting at most [`PUBLISH_TIMEOUT`] for queue capacity.
 async fn published(
     call: impl IntoFuture<Output = Result<(), PublishError>>,
 ) -> Result<Json<InvalidateAnswer>, ApiError> {

@@ -20,7 +20,8 @@ use crate::http::types::{
     PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHEMA, WhyAnswer,
 };
 
-/// What gateways say is held here from the first question on.
+/// Returns the state that gateways report about other regions. The first call starts replicating it
+/// to this peer.
 pub(super) async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {
     let opened = timeout(ACK_TIMEOUT_MAX, admin.regions());
     let late = || {
@@ -44,7 +45,7 @@ pub(super) async fn list(State(admin): State<Admin>) -> Result<Json<RegionsDocum
     list_of(regions(&admin).await?).await
 }
 
-/// The region, if there is a link with it.
+/// Fails unless a gateway has a link to `region`.
 fn linked(regions: &Regions, region: &str) -> Result<(), ApiError> {
     let names = regions.names();
     if names.contains(region) {
@@ -59,7 +60,10 @@ fn linked(regions: &Regions, region: &str) -> Result<(), ApiError> {
     Err(ApiError::bad_request(message))
 }
 
-/// Refuses what is meant for regions that there are none of. While no gateway is alive nobody can tell, and what is published crosses later.
+/// Rejects unknown target regions.
+///
+/// Without a live gateway the regions are unknown, so any target is accepted and the records are
+/// forwarded later.
 pub(super) async fn check_targets(admin: &Admin, targets: &[String]) -> Result<(), ApiError> {
     if targets.is_empty() {
         return Ok(());

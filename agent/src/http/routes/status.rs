@@ -8,7 +8,7 @@ use crate::http::limits::{HEALTH_AGE_MAX, LOOP_TIMEOUT};
 use crate::http::state::Admin;
 use crate::http::types::{Gate, HealthDocument, Link, Members, SCHEMA, StatusDocument};
 
-/// `GET /v1/status`.
+/// Handles `GET /v1/status`.
 pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     admin.refresh().await;
     let gateway = admin.gateway_status();
@@ -25,13 +25,13 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })
 }
 
-/// `GET /v1/members`.
+/// Handles `GET /v1/members`.
 pub(super) async fn members(State(admin): State<Admin>) -> Json<Members> {
     admin.refresh().await;
     Json(admin.mesh.members().into())
 }
 
-/// `GET /livez`: 200 as long as the mesh's loop answers, else 503.
+/// Handles `GET /livez`: 200 if the mesh event loop responds, otherwise 503.
 pub(super) async fn livez(State(admin): State<Admin>) -> (StatusCode, Json<HealthDocument>) {
     let turns = admin.refresh_older(HEALTH_AGE_MAX).await;
     let late = if admin.mesh.is_running() {
@@ -42,7 +42,7 @@ pub(super) async fn livez(State(admin): State<Admin>) -> (StatusCode, Json<Healt
     answer(vec![Gate::new("loop", turns, &late)], Vec::new())
 }
 
-/// `GET /readyz`: 200 when every gate is open, else 503.
+/// Handles `GET /readyz`: 200 if every readiness check passes, otherwise 503.
 pub(super) async fn readyz(State(admin): State<Admin>) -> (StatusCode, Json<HealthDocument>) {
     admin.refresh_older(HEALTH_AGE_MAX).await;
     let warnings = admin.mesh.status().isolated.into_iter().chain(admin.held.warnings());

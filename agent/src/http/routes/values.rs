@@ -30,7 +30,8 @@ use crate::http::types::{
     DeleteRequest, SCHEMA, SetRequest, ValueAnswer, ValueLine, WrittenAnswer,
 };
 
-/// How long others are waited for: the answer comes before the request ends.
+/// The longest wait for acknowledgements from other replicas. Shorter than [`PUBLISH_TIMEOUT`], so
+/// that the outcome is known before the request times out.
 const ACKED_TIMEOUT: Duration = PUBLISH_TIMEOUT.checked_sub(Duration::from_secs(1)).unwrap();
 
 fn refusal(error: &ReplicatedError) -> ApiError {
@@ -48,7 +49,8 @@ fn refusal(error: &ReplicatedError) -> ApiError {
     }
 }
 
-/// Fails with 404, and says where to send the request instead, unless `namespace` is served here.
+/// Fails with 404, and suggests where to send the request instead, unless `namespace` is served
+/// here.
 fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
     if admin.held.has(namespace) {
         return Ok(());
@@ -70,7 +72,7 @@ fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::NOT_FOUND, message))
 }
 
-/// As text where it is some, else as digits.
+/// Returns `bytes` as text if they are valid UTF-8, and otherwise in hexadecimal.
 fn shown(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
     match String::from_utf8(bytes) {
         Ok(text) => (Some(text), None),
@@ -193,9 +195,9 @@ pub(super) async fn dump(
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
-/// All values, some at a time.
+/// The body of a dump, which streams the values page by page.
 struct Dump {
-    /// Its connection is busy until the end.
+    /// Protects the connection from eviction until the dump ends.
     _known: Arc<Known>,
     pages: weft::Pages<Vec<u8>>,
 }

@@ -112,7 +112,8 @@ fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiErro
     if let Some(topic) = &query.topic {
         filter = filter.topic(topic).map_err(|error| refuse(&error))?;
     }
-    // A browser that comes back asks for the same address, and says by the header how far it is.
+    // A browser reconnects to the same URL and sends its position in `Last-Event-ID`, so the header
+    // takes precedence over `after`.
     let told = headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or("?").to_owned());
     match told.filter(|id| !id.is_empty()).or(query.after) {
         None => Ok(filter),
@@ -120,23 +121,24 @@ fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiErro
     }
 }
 
-/// Turns what the mesh reports into text.
+/// Encodes the events of a [`Watch`] as response chunks.
 struct Events {
     watch: Watch,
-    /// A line that goes out before the next event.
+    /// A line to send before the next event.
     pending: Option<WatchLine>,
-    /// Server-sent events, and not lines.
+    /// Whether to encode server-sent events instead of NDJSON.
     is_server_sent: bool,
     ended: bool,
-    /// Counts this stream for as long as it lives.
+    /// Counts this stream against the limit on watch streams.
     _permit: OwnedSemaphorePermit,
-    /// Keeps the connection.
+    /// Protects the connection from eviction.
     _known: Arc<Known>,
 }
 
 impl Chunks for Events {
-    /// Waits for one event, then takes what else is there already, up to a chunk's size. Cancelled while it
-    /// waits, it has taken nothing.
+    /// Waits for one event, then adds those that are already available, up to the chunk size.
+    ///
+    /// This method is cancel safe: it consumes no event until its only wait has finished.
     async fn next_chunk(&mut self) -> Option<Vec<u8>> {
         if self.ended {
             return None;
@@ -151,13 +153,13 @@ impl Chunks for Events {
             },
         };
         while !self.ended && chunk.len() < WATCH_CHUNK_BYTES {
-            // Only looked at, and not waited for: whoever cancels a wait would lose what was taken before it.
+            // Poll without awaiting: cancellation at an await would lose the events taken so far.
             let mut look = Context::from_waker(Waker::noop());
             let Poll::Ready(event) = pin!(self.watch.next()).poll(&mut look) else { break };
             let next = event.map_or_else(|| self.end(), WatchLine::from);
             self.write(&mut chunk, std::mem::replace(&mut line, next), None);
         }
-        // Where the watcher is after the last one.
+        // The cursor is the position after the last event of the chunk.
         let cursor = self.watch.cursor().map(Cursor::to_string);
         self.write(&mut chunk, line, cursor.filter(|text| text.len() <= CURSOR_BYTES_MAX));
         Some(chunk)
@@ -171,14 +173,14 @@ impl Events {
     }
 
     fn write(&self, chunk: &mut Vec<u8>, line: WatchLine, cursor: Option<String>) {
-        const SERIALISES: &str = "invariant: these types serialise, and a Vec takes everything";
+        const SERIALISES: &str = "serialising a watch event to a Vec cannot fail";
         if !self.is_server_sent {
             serde_json::to_writer(&mut *chunk, &WatchLineAt { line, cursor }).expect(SERIALISES);
             chunk.push(b'\n');
             return;
         }
         if matches!(line, WatchLine::Keepalive) {
-            // A comment. The cursor after it counts, and is no event.
+            // An SSE comment. The `id` after it updates the client's cursor without an event.
             chunk.push(b':');
         } else {
             chunk.extend_from_slice(b"data: ");
@@ -190,12 +192,12 @@ impl Events {
     }
 }
 
-/// Tells a WebSocket, a message for each line, until either side ends.
+/// Sends each line as a WebSocket message until the stream ends or the client disconnects.
 async fn tell(mut socket: WebSocket, mut events: Events) {
     loop {
         let chunk = tokio::select! {
             chunk = events.next_chunk() => chunk,
-            // It has nothing to say but that it goes. Pings are answered on the way.
+            // Client messages are ignored. Receiving detects a disconnect and responds to pings.
             said = socket.recv() => match said {
                 Some(Ok(_)) => continue,
                 Some(Err(_)) | None => return,

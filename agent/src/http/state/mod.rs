@@ -16,7 +16,7 @@ use super::limits::{LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::token::BearerToken;
 use super::types::Gate;
 
-/// What the handlers share.
+/// State shared by all handlers of one admin interface.
 #[derive(Clone)]
 pub(crate) struct Admin {
     pub(super) mesh: Mesh,
@@ -45,51 +45,53 @@ impl Admin {
         self
     }
 
-    /// Shows the peer's gateway too, and keeps it.
+    /// Takes ownership of the peer's gateway and includes it in status responses.
     pub(crate) fn show_gateway(&self, gateway: Gateway) {
         let _ = self.gateway.set(gateway);
     }
 
-    /// What the gateways of this region say of others.
+    /// Returns the state of other regions, as reported by this region's gateways. Opens it on first
+    /// use.
     pub(super) async fn regions(&self) -> Result<&Regions, ReplicatedError> {
         self.regions.get_or_try_init(|| self.mesh.regions()).await
     }
 
-    /// Where gateways of other regions connect.
+    /// Returns the address on which this peer accepts gateways of other regions.
     pub(super) fn gateway_addr(&self) -> Option<SocketAddr> {
         self.gateway.get().and_then(Gateway::addr)
     }
 
-    /// What it does as a gateway, if it is one.
+    /// Returns the gateway status, which is empty unless this peer is a gateway.
     pub(super) fn gateway_status(&self) -> GatewayStatus {
         self.gateway.get().map(Gateway::status).unwrap_or_default()
     }
 
-    /// Whose interface it is.
     pub(crate) const fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
-    /// Waits until those who watch have read that the mesh was left.
+    /// Waits until every watch stream has ended. After the peer leaves the mesh, this lets the
+    /// streams deliver their final event.
     pub(crate) async fn watchers_told(&self) {
-        // Each holds one, and the semaphore is never closed.
+        // Each stream holds one permit, and the semaphore is never closed.
         let places = u32::try_from(WATCHES_MAX).unwrap_or(u32::MAX);
         drop(self.watches.acquire_many(places).await);
     }
 
-    /// What has to hold before this peer gets traffic.
+    /// Returns the readiness checks that must pass before this peer receives traffic.
     pub(super) fn gates(&self) -> Vec<Gate> {
         let gates = self.mesh.gates();
         gates.into_iter().map(Gate::from).chain(self.held.gate()).collect()
     }
 
-    /// Has the loop renew what it shows; false when it doesn't answer in time or has ended, and what
-    /// is shown is then what it was.
+    /// Asks the event loop to refresh the mesh status.
+    ///
+    /// Returns `false` if the loop times out or has stopped, in which case the status is stale.
     pub(super) async fn refresh(&self) -> bool {
         self.refresh_older(Duration::ZERO).await
     }
 
-    /// The same, unless what it shows is younger than this already.
+    /// Like [`refresh`](Self::refresh), but keeps a status that is newer than `age`.
     pub(super) async fn refresh_older(&self, age: Duration) -> bool {
         let refreshed = self.mesh.refresh_older(age);
         let answered = tokio::time::timeout(LOOP_TIMEOUT, refreshed).await.is_ok();

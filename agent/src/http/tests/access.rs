@@ -10,10 +10,10 @@ use super::super::*;
 use super::{PATIENCE, Server, exchange};
 
 impl Server {
-    /// As anybody who reaches the address.
+    /// Connects over TCP, where clients are not trusted.
     fn connect_tcp(&self) -> TcpStream {
         let stream = TcpStream::connect(self.addr).expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("set read timeout");
         stream
     }
 
@@ -62,7 +62,7 @@ fn without_a_token_strangers_see_the_state_and_change_nothing() {
 #[test]
 fn with_a_token_only_health_is_told_without_it() {
     let token = "a-token-of-20-characters";
-    let server = Server::start_with(Some(BearerToken::new(token).expect("valid")));
+    let server = Server::start_with(Some(BearerToken::new(token).expect("valid token")));
     for path in ["/v1/status", "/v1/members", "/v1/watch", "/v1/keys", "/metrics"] {
         assert_eq!(server.over_tcp(&format!("GET {path}"), "", "").0, 401, "{path}");
     }
@@ -75,7 +75,7 @@ fn with_a_token_only_health_is_told_without_it() {
     let (path, body) = CHANGES[0];
     assert_eq!(server.over_tcp(&format!("POST {path}"), &format!("{JSON}{right}"), body).0, 200);
     assert_eq!(server.over_tcp("GET /livez", "", "").0, 200);
-    assert_eq!(server.get("/v1/status").0, 200, "the agent's own user needs none");
+    assert_eq!(server.get("/v1/status").0, 200, "the agent's own user needs no token");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_full_house_shuts_nobody_out() {
     let mut watcher = server.watch("");
     let half = |_| {
         let mut stream = server.connect_tcp();
-        write!(stream, "GET /v1/status HTTP/1.1\r\nHost: {}\r\n", server.addr).expect("room");
+        write!(stream, "GET /v1/status HTTP/1.1\r\nHost: {}\r\n", server.addr).expect("send");
         stream
     };
     let held: Vec<TcpStream> = (0..CONNECTIONS_MAX * 2).map(half).collect();
@@ -94,7 +94,7 @@ fn a_full_house_shuts_nobody_out() {
     assert_eq!(server.get("/v1/status").0, 200);
     assert_eq!(watcher.next()["type"], json!("hello"));
     server.invalidate(&json!({"namespace": "users", "keys": ["1"]}));
-    assert_eq!(watcher.next()["type"], json!("applied"), "who has shown a secret is not cut off");
+    assert_eq!(watcher.next()["type"], json!("applied"), "authenticated stream must stay open");
     drop(held);
 }
 
@@ -103,7 +103,7 @@ fn addresses_that_are_no_text_are_refused_everywhere() {
     let server = Server::start();
     for line in ["GET /v1/watch?key=%ff", "GET /v1/status?%ff", "GET /livez?a=%c3", "GET /%80"] {
         let (code, body) = server.over_tcp(line, "", "");
-        let body: Value = serde_json::from_str(&body).expect("JSON");
+        let body: Value = serde_json::from_str(&body).expect("valid JSON");
         assert_eq!(code, 400, "{line}: {body}");
         assert!(body["error"].as_str().is_some_and(|text| text.contains("key_hex")), "{body}");
     }

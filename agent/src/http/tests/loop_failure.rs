@@ -8,11 +8,11 @@ use super::{PATIENCE, Server};
 async fn a_loop_that_has_failed_is_told_at_once() {
     let server = Server::start();
     let cache = server.mesh.cache_builder::<u8>("users");
-    let cache = cache.max_staleness(PATIENCE * 100).build().expect("a valid name");
+    let cache = cache.max_staleness(PATIENCE * 100).build().expect("valid namespace");
     assert!(cache.reserve("1").fill(1));
     assert_eq!(cache.get("1"), Some(1));
     server.mesh.fail().await;
-    assert_eq!(cache.get("1"), None, "nothing vouches for it any more");
+    assert_eq!(cache.get("1"), None, "reads must miss after the event loop fails");
     assert_eq!(server.get("/livez").0, 503);
     assert_eq!(server.get("/readyz").0, 503);
     let (_, status) = server.get("/v1/status");

@@ -20,10 +20,10 @@ use super::limits::{HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, URI_BYTES_MAX, WATCHES_
 use super::listen::local_name;
 use super::*;
 
-/// Nothing here takes long; a test that hangs fails instead.
+/// A generous timeout that turns a hang into a test failure.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// An admin interface with a mesh of one, on a thread of its own.
+/// An admin interface for a single-peer mesh, running on its own thread.
 struct Server {
     addr: SocketAddr,
     mesh: Mesh,
@@ -41,16 +41,16 @@ impl Server {
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.expect("a runtime").block_on(async move {
+            runtime.expect("build runtime").block_on(async move {
                 let free = SocketAddr::from(([127, 0, 0, 1], 0));
                 let builder =
                     Mesh::builder("test").name("solo").bind(free).key(Key::from_bytes([5; 32]));
-                let mesh = builder.start().await.expect("start");
+                let mesh = builder.start().await.expect("start mesh");
                 let listeners = Listeners::open(free).await.expect("bind");
-                let addr = listeners.addr().expect("bound");
+                let addr = listeners.addr().expect("local address");
                 let held = Namespaces::open(&mesh, &["carts".to_owned()], 1 << 20, None);
                 held.whole().await;
-                sender.send((addr, mesh.clone())).expect("test waits");
+                sender.send((addr, mesh.clone())).expect("the test is waiting for the address");
                 let admin = Admin::new(mesh.clone(), held, token);
                 let router = router(admin.clone());
                 let until_left = async {
@@ -58,7 +58,7 @@ impl Server {
                     mesh.leave().await;
                     // Streams write their last line before the connections are closed.
                     let told = tokio::time::timeout(PATIENCE, admin.watchers_told());
-                    told.await.expect("all who watch have read it");
+                    told.await.expect("watch streams should end");
                 };
                 tokio::select! {
                     () = serve(listeners, router) => {}
@@ -66,7 +66,7 @@ impl Server {
                 }
             });
         });
-        let (addr, mesh) = started.recv_timeout(PATIENCE).expect("the server starts");
+        let (addr, mesh) = started.recv_timeout(PATIENCE).expect("the server should start");
         Self { addr, mesh, stop: Some(stop), thread: Some(thread) }
     }
 
@@ -76,15 +76,15 @@ impl Server {
         }
     }
 
-    /// As the agent's own user.
+    /// Connects over the Unix socket, as a trusted user.
     fn connect(&self) -> UnixStream {
-        let name = local_name(self.addr).expect("it is on loopback");
+        let name = local_name(self.addr).expect("loopback has a Unix socket");
         let stream = UnixStream::connect_addr(&name).expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("set read timeout");
         stream
     }
 
-    /// Sends a request as it stands, and gives status code and body.
+    /// Sends `request` verbatim, and returns the status code and body.
     fn raw(&self, request: &str) -> (u16, String) {
         exchange(self.connect(), request)
     }
@@ -93,7 +93,7 @@ impl Server {
         self.raw(&self.text(line, headers, body))
     }
 
-    /// A request, written out.
+    /// Formats an HTTP request.
     fn text(&self, line: &str, headers: &str, body: &str) -> String {
         let (addr, length) = (self.addr, body.len());
         format!(
@@ -113,7 +113,7 @@ impl Server {
         (status, serde_json::from_str(&body).unwrap_or(Value::String(body)))
     }
 
-    /// Opens a watch stream, reads its head and hands out its lines.
+    /// Opens a watch stream and skips the response head.
     fn watch(&self, query: &str) -> Lines {
         let mut stream = self.connect();
         write!(stream, "GET /v1/watch{query} HTTP/1.1\r\nHost: {}\r\n\r\n", self.addr)
@@ -124,9 +124,9 @@ impl Server {
     }
 }
 
-/// Sends a request as it stands, and gives status code and body.
+/// Sends `request` verbatim on `stream`, and returns the status code and body.
 fn exchange(mut stream: impl Read + Write, request: &str) -> (u16, String) {
-    // A refused request may be cut short by a reset; what came before counts.
+    // The server may reset the connection after rejecting a request. Use whatever arrived first.
     let _ = stream.write_all(request.as_bytes());
     let mut answer = String::new();
     let _ = stream.read_to_string(&mut answer);
@@ -144,22 +144,22 @@ impl Drop for Server {
     }
 }
 
-/// A watch stream's lines; the frames of the chunked encoding are skipped.
+/// Reads the lines of a watch stream, skipping the framing of the chunked encoding.
 struct Lines(BufReader<UnixStream>);
 
 impl Lines {
     fn raw(&mut self) -> String {
         let mut line = String::new();
-        self.0.read_line(&mut line).expect("a line in time");
+        self.0.read_line(&mut line).expect("a line should arrive before the timeout");
         line
     }
 
     fn next(&mut self) -> Value {
         loop {
             let line = self.raw();
-            assert!(!line.is_empty(), "the stream ended");
+            assert!(!line.is_empty(), "unexpected end of stream");
             if line.starts_with('{') {
-                return serde_json::from_str(&line).expect("JSON");
+                return serde_json::from_str(&line).expect("valid JSON");
             }
         }
     }
@@ -212,7 +212,7 @@ fn invalidations_are_published_or_refused_as_a_whole() {
     let (boot, seq) = (&answer["acks"]["boot"], &answer["acks"]["seq"]);
     let (code, state) = server.get(&format!("/v1/acks?boot={boot}&seq={seq}"));
     assert_eq!((code, &state["enough"], &state["seq"]), (200, &json!(true), seq), "{state}");
-    assert_eq!(server.get("/v1/acks?boot=1&seq=1").0, 503, "it is of another life");
+    assert_eq!(server.get("/v1/acks?boot=1&seq=1").0, 503, "unknown generation");
     assert_eq!(server.get("/v1/acks?boot=1").0, 400);
 
     let head = |server: &Server| server.get("/v1/status").1["head"].clone();
@@ -248,7 +248,7 @@ fn invalidations_are_published_or_refused_as_a_whole() {
         (code, &answer["error"]),
         (503, &json!("not enough live peers to acknowledge: 1 required, 0 live"))
     );
-    assert_eq!(head(&server), before, "a refused request published something");
+    assert_eq!(head(&server), before, "rejected requests must publish nothing");
 }
 
 #[test]
@@ -342,7 +342,7 @@ fn keys_are_listed_added_used_and_dropped_by_their_ids() {
     assert_eq!(keys(server.request("POST /v1/keys/use", json, &name(6))), json!([id(6), id(5)]));
     assert_eq!(keys(server.request("POST /v1/keys/drop", json, &name(5))), json!([id(6)]));
     assert_eq!(server.request("POST /v1/keys/use", json, &name(5)).0, 409, "unknown");
-    // Whatever is wrong with it, a key does not come back.
+    // Error responses must never echo a key.
     let secret = "07".repeat(33);
     for body in [format!("{{\"key\":\"{secret}\"}}"), format!("[\"{secret}\"]"), secret.clone()] {
         let (status, said) = server.request("POST /v1/keys/add", json, &body);

@@ -1,4 +1,4 @@
-//! Every JSON field of release `b31bfee` is still read and written.
+//! Tests that every JSON field of release `b31bfee` is still read and written.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,8 +10,8 @@ use crate::http::types::*;
 const DOCUMENTS: &str = include_str!("../../../../tests/compat/b31bfee/documents.jsonl");
 
 fn round_trip<T: Serialize + DeserializeOwned>(sample: &Value) -> Value {
-    let parsed: T = serde_json::from_value(sample.clone()).expect("the sample parses");
-    serde_json::to_value(parsed).expect("it serializes")
+    let parsed: T = serde_json::from_value(sample.clone()).expect("the sample should deserialize");
+    serde_json::to_value(parsed).expect("the sample should serialize")
 }
 
 /// Returns whether `current` has every field of `released`, with the same value.

@@ -4,13 +4,13 @@ use std::io::Read as _;
 
 use super::*;
 
-/// The handshake of RFC 6455, and what has to come back.
+/// The sample handshake of RFC 6455. `ACCEPTED` is the expected `Sec-WebSocket-Accept` value.
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 const ACCEPTED: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 
 impl Server {
-    /// Asks to watch, with more headers, and reads the head.
+    /// Opens a watch stream with extra headers, and returns it with the response head.
     fn watch_as(&self, headers: &str) -> (Lines, String) {
         let mut stream = self.connect();
         write!(stream, "GET /v1/watch HTTP/1.1\r\nHost: {}\r\n{headers}\r\n", self.addr)
@@ -29,31 +29,31 @@ impl Server {
 }
 
 impl Lines {
-    /// The next line that begins so, without that.
+    /// Skips to the next line that starts with `prefix`, and returns the rest of it.
     fn after(&mut self, begin: &str) -> String {
         loop {
             let line = self.raw();
-            assert!(!line.is_empty(), "the stream ended");
+            assert!(!line.is_empty(), "unexpected end of stream");
             if let Some(rest) = line.strip_prefix(begin) {
                 return rest.trim_end().to_owned();
             }
         }
     }
 
-    /// The next message of a WebSocket: one frame, not masked.
+    /// Reads the next WebSocket message, which must be a single unmasked frame.
     fn message(&mut self) -> Value {
         let mut head = [0; 2];
-        self.0.read_exact(&mut head).expect("a frame in time");
-        assert_eq!(head[0], 0x81, "the whole of a text");
+        self.0.read_exact(&mut head).expect("read frame header");
+        assert_eq!(head[0], 0x81, "expected a final text frame");
         let mut len = u16::from(head[1]);
         if len == 126 {
             let mut long = [0; 2];
-            self.0.read_exact(&mut long).expect("the rest of the head");
+            self.0.read_exact(&mut long).expect("read extended length");
             len = u16::from_be_bytes(long);
         }
         let mut text = vec![0; len.into()];
-        self.0.read_exact(&mut text).expect("the text");
-        serde_json::from_slice(&text).expect("JSON")
+        self.0.read_exact(&mut text).expect("read payload");
+        serde_json::from_slice(&text).expect("valid JSON")
     }
 }
 
@@ -112,9 +112,9 @@ fn leases_and_messages_reach_those_who_watch() {
 fn a_reader_that_comes_back_is_told_what_it_missed_and_nothing_twice() {
     let server = Server::start();
     let mut lines = server.watch("");
-    let hello = lines.next()["cursor"].as_str().expect("a cursor").to_owned();
+    let hello = lines.next()["cursor"].as_str().expect("event has a cursor").to_owned();
     server.drop_users(&["1"]);
-    let first = lines.next()["cursor"].as_str().expect("a cursor").to_owned();
+    let first = lines.next()["cursor"].as_str().expect("event has a cursor").to_owned();
     drop(lines);
     server.drop_users(&["2", "3"]);
     for (cursor, next) in [(&*first, 2), (&hello, 1), ("0", 1)] {

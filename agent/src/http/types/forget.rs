@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `POST /v1/forget`.
+/// The body of `POST /v1/forget`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ForgetRequest {
@@ -10,23 +10,23 @@ pub(crate) struct ForgetRequest {
     pub(crate) peer: String,
 }
 
-/// The answer to [`ForgetRequest`].
+/// The response to a [`ForgetRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ForgetAnswer {
     pub(crate) schema: u32,
-    /// Streams that no longer hold the horizon back.
+    /// The number of streams that the horizon stopped waiting for.
     pub(crate) forgotten: usize,
-    /// Why there was nothing to forget.
+    /// The reason, if `forgotten` is 0.
     pub(crate) reason: Option<Unforgotten>,
 }
 
-/// Why nothing of a peer was forgotten.
+/// The reason why a [`ForgetRequest`] had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Unforgotten {
-    /// It is a live member.
+    /// The peer is a live member.
     Live,
-    /// It has left, or was forgotten before: nobody waits for it.
+    /// The peer has left or was already forgotten, so the horizon does not wait for it.
     Over,
     /// No member of that name is known.
     Unknown,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /livez` and `GET /readyz`.
+/// The response to `GET /livez` and `GET /readyz`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HealthDocument {
     pub(crate) schema: u32,
@@ -13,12 +13,12 @@ pub(crate) struct HealthDocument {
     pub(crate) warnings: Vec<String>,
 }
 
-/// One condition of readiness.
+/// The result of one health check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Gate {
     pub(crate) name: String,
     pub(crate) open: bool,
-    /// Why it is closed.
+    /// The reason, if the check fails.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) reason: Option<String>,
 }

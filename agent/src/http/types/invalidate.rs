@@ -8,7 +8,7 @@ use weft::{Ack, Acks, Missing, Priority};
 use super::regions::{OperationAnswer, WaitRequest};
 use super::schema::SCHEMA;
 
-/// `POST /v1/invalidate`: keys, and what covers many of them. Keys that aren't UTF-8 go into `keys_hex`.
+/// The body of `POST /v1/invalidate`. Keys that are not valid UTF-8 go in `keys_hex`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct InvalidateRequest {
@@ -23,43 +23,43 @@ pub(crate) struct InvalidateRequest {
     pub(crate) prefixes: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) patterns: Vec<String>,
-    /// The whole namespace, instead of anything else.
+    /// Invalidates the whole namespace. Cannot be combined with keys, tags, prefixes or patterns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) all: bool,
-    /// Why, for those who watch.
+    /// A reason that is shown to watchers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<String>,
-    /// Values may be shown as stale until they are loaded anew.
+    /// Allows caches to serve the values as stale until they are reloaded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) soft: bool,
-    /// What depends on the keys goes too.
+    /// Also invalidates the entries that depend on the keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) cascade: bool,
     #[serde(default)]
     pub(crate) priority: PriorityName,
-    /// Only these peers drop it, and those in these zones.
+    /// Restricts the invalidation to these peers and the peers in `only_zones`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) only_peers: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) only_zones: Vec<String>,
-    /// Only these other regions drop it, and this one.
+    /// Restricts the invalidation to these regions and the local one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) only_regions: Option<Vec<String>>,
-    /// Answer only when it has come so far in other regions.
+    /// Delays the response until the invalidation reaches a stage in other regions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wait: Option<WaitRequest>,
-    /// Answer only when so many other peers have applied it,
+    /// Delays the response until this many other peers have applied the invalidation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acked: Option<usize>,
-    /// in so many zones,
+    /// The number of zones that the acknowledgements must come from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) zones: Option<usize>,
-    /// or this time has passed.
+    /// The longest wait for acknowledgements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
 }
 
-/// Whether it goes ahead of others.
+/// The send priority of an invalidation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
@@ -80,15 +80,15 @@ impl From<PriorityName> for Priority {
     }
 }
 
-/// The answer to [`InvalidateRequest`].
+/// The response to an [`InvalidateRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct InvalidateAnswer {
     pub(crate) schema: u32,
     pub(crate) published: usize,
-    /// Where acknowledgements were asked for.
+    /// Present if the request asked for acknowledgements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acks: Option<AcksAnswer>,
-    /// Where other regions were waited for.
+    /// Present if the request waited for other regions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) operation: Option<OperationAnswer>,
     /// Reasons why the request may not have had the intended effect.
@@ -102,7 +102,7 @@ impl InvalidateAnswer {
     }
 }
 
-/// The answer to `GET /v1/acks`.
+/// The response to `GET /v1/acks`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AcksStatus {
     pub(crate) schema: u32,
@@ -110,33 +110,32 @@ pub(crate) struct AcksStatus {
     pub(crate) acks: AcksAnswer,
 }
 
-/// Who has applied what was published.
+/// The acknowledgements of a published record.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AcksAnswer {
-    /// The record, by which its state can be asked for later: the publisher's process lifetime, and the number
-    /// in its stream.
+    /// The publisher's generation. Together with `seq`, it identifies the record in `GET /v1/acks`.
     #[serde(default)]
     pub(crate) boot: u64,
     #[serde(default)]
     pub(crate) seq: u64,
-    /// Whether those are as many as were asked for.
+    /// Whether the requested number of peers acknowledged the record.
     pub(crate) enough: bool,
-    /// In the order in which they confirmed.
+    /// The peers that acknowledged the record, in order of acknowledgement.
     pub(crate) by: Vec<AckLine>,
-    /// Where it was not enough: other members.
+    /// The remaining members, if `enough` is false.
     pub(crate) missing: Vec<MissingLine>,
 }
 
-/// One peer's confirmation.
+/// One peer's acknowledgement.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AckLine {
     pub(crate) peer: String,
     pub(crate) zone: String,
-    /// From when the record was numbered.
+    /// The time from assigning the sequence number to the acknowledgement.
     pub(crate) after_us: u64,
 }
 
-/// A member that has not confirmed.
+/// A member that has not acknowledged the record.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MissingLine {
     pub(crate) peer: String,

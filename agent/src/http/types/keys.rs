@@ -5,18 +5,18 @@ use weft::{Status, Suite};
 
 use super::schema::SCHEMA;
 
-/// The cipher's name, or `off`.
+/// Returns the name of the cipher, or `off`.
 pub(crate) fn encryption_word(cipher: Option<Suite>) -> &'static str {
     cipher.map_or("off", Suite::label)
 }
 
-/// `GET /v1/keys`, and what changing them answers.
+/// The response of every `/v1/keys` route.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct KeysDocument {
     pub(crate) schema: u32,
     /// The cipher, or `off`.
     pub(crate) encryption: String,
-    /// Ids; the first one closes packets.
+    /// Key IDs. The first key encrypts outgoing packets.
     pub(crate) keys: Vec<String>,
 }
 
@@ -30,14 +30,14 @@ impl KeysDocument {
     }
 }
 
-/// `POST /v1/keys/add`.
+/// The body of `POST /v1/keys/add`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AddKeyRequest {
     pub(crate) key: String,
 }
 
-/// `POST /v1/keys/use` and `/v1/keys/drop`.
+/// The body of `POST /v1/keys/use` and `POST /v1/keys/drop`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KeyIdRequest {

@@ -8,7 +8,7 @@ use weft::{Member, MemberState};
 
 use super::schema::SCHEMA;
 
-/// `GET /v1/members`.
+/// The response to `GET /v1/members`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Members {
     pub(crate) schema: u32,
@@ -24,13 +24,13 @@ pub(crate) struct MemberRow {
     pub(crate) boot: u64,
     /// `alive`, `suspect`, `down` or `left`.
     pub(crate) state: String,
-    /// The peer that answers.
+    /// Whether this member is the responding peer.
     #[serde(rename = "self")]
     pub(crate) is_self: bool,
-    /// Smoothed; 0 before the first measurement.
+    /// The smoothed round-trip time, or 0 before the first measurement.
     #[serde(default)]
     pub(crate) round_trip_us: u64,
-    /// What the peer says of itself in the directory.
+    /// The member metadata that the peer publishes in the directory.
     #[serde(default)]
     pub(crate) facts: BTreeMap<String, String>,
 }

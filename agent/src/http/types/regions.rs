@@ -7,28 +7,28 @@ use weft::{KnownRegion, Operation, Progress, Stage};
 
 use super::schema::SCHEMA;
 
-/// `GET /v1/regions`, and the answer to a pause.
+/// The response to `GET /v1/regions`, and to a pause or resync.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RegionsDocument {
     pub(crate) schema: u32,
-    /// Namespaces whose records cross.
+    /// The namespaces that are forwarded between regions.
     #[serde(default)]
     pub(crate) carried: BTreeSet<String>,
     pub(crate) regions: Vec<RegionRow>,
 }
 
-/// Another region, as this one sees it.
+/// The local view of another region.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RegionRow {
     pub(crate) region: String,
-    /// Gateways of this region that are connected with it.
+    /// The number of local gateways connected to the region.
     pub(crate) gateways: usize,
-    /// How old what came from there may be, where that is known.
+    /// An upper bound on the staleness of data from the region, if known.
     pub(crate) age_ms: Option<u64>,
-    /// By which region its records come, where it is not connected.
+    /// The region that relays its records, if there is no direct connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) via: Option<String>,
-    /// Nothing is taken in from there.
+    /// Whether imports from the region are paused.
     pub(crate) paused: bool,
 }
 
@@ -44,64 +44,64 @@ impl From<KnownRegion> for RegionRow {
     }
 }
 
-/// `POST /v1/regions/pause`.
+/// The body of `POST /v1/regions/pause`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PauseRequest {
     pub(crate) region: String,
-    /// Whether nothing is to be taken in from there.
+    /// `true` pauses imports from the region, and `false` resumes them.
     pub(crate) paused: bool,
 }
 
-/// `POST /v1/regions/resync`.
+/// The body of `POST /v1/regions/resync`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ResyncRequest {
     pub(crate) region: String,
 }
 
-/// `GET /v1/why`.
+/// The response to `GET /v1/why`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WhyAnswer {
     pub(crate) schema: u32,
-    /// For people.
+    /// A human-readable explanation.
     pub(crate) why: String,
-    /// The rule that matches the key.
+    /// The scope rule that matches the key.
     pub(crate) scope: Option<String>,
-    /// The known regions in which a change of it is applied.
+    /// The known regions that apply changes to the key.
     pub(crate) regions: Vec<RegionRow>,
 }
 
-/// What is waited for in other regions: see [`weft::Wait`].
+/// The condition to wait for in other regions. See [`weft::Wait`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct WaitRequest {
     pub(crate) stage: Stage,
-    /// All that the write goes to, if none is named.
+    /// The regions to wait for. If empty, all regions that the write is sent to.
     #[serde(default)]
     pub(crate) regions: Vec<String>,
-    /// Only gateways answer that carry it.
+    /// If set, only gateways that forward this namespace respond.
     pub(crate) namespace: Option<String>,
     pub(crate) quorum: Option<usize>,
     pub(crate) timeout_ms: Option<u64>,
 }
 
-/// `POST /v1/operations`.
+/// The body of `POST /v1/operations`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct OperationRequest {
-    /// Without one: all that the agent has published.
+    /// The operation ID. Defaults to everything that the agent has published.
     pub(crate) id: Option<String>,
-    /// Without it: how things stand.
+    /// If absent, the current progress is returned without waiting.
     pub(crate) wait: Option<WaitRequest>,
 }
 
-/// The answer to that.
+/// The response to an [`OperationRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OperationAnswer {
     pub(crate) schema: u32,
     pub(crate) id: String,
-    /// Whether it has come far enough in time, where that was waited for.
+    /// Whether the requested stage was reached in time. `None` if the request did not wait.
     pub(crate) enough: Option<bool>,
     pub(crate) regions: BTreeMap<String, Progress>,
 }
@@ -117,7 +117,7 @@ impl OperationAnswer {
     }
 }
 
-/// `GET /v1/operations`: see [`weft::OperationStats`].
+/// The response to `GET /v1/operations`. See [`weft::OperationStats`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OperationsDocument {
     pub(crate) schema: u32,
@@ -128,6 +128,6 @@ pub(crate) struct OperationsDocument {
     pub(crate) abandoned: u64,
     pub(crate) success_rate: f64,
     pub(crate) mean_latency_ms: f64,
-    /// Rules of health that are broken.
+    /// The health rules that are violated.
     pub(crate) problems: Vec<String>,
 }

@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The version of every document here.
+/// The schema version of every JSON document.
 pub(crate) const SCHEMA: u32 = 1;
 
-/// Any refusal.
+/// The body of every error response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ErrorBody {
     pub(crate) error: String,
-    /// How many keys of an invalidation had been published before it failed.
+    /// The number of keys that were published before the request failed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) published: Option<usize>,
 }

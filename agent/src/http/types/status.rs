@@ -10,7 +10,7 @@ use super::health::Gate;
 use super::keys::encryption_word;
 use super::schema::SCHEMA;
 
-/// `GET /v1/status`.
+/// The response to `GET /v1/status`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StatusDocument {
     pub(crate) schema: u32,
@@ -25,31 +25,31 @@ pub(crate) struct StatusDocument {
     /// The cipher, or `off`.
     #[serde(default)]
     pub(crate) encryption: String,
-    /// Ids of the keys; the first one closes packets.
+    /// Key IDs. The first key encrypts outgoing packets.
     #[serde(default)]
     pub(crate) keys: Vec<String>,
-    /// In words, or `off`.
+    /// A human-readable multicast summary, or `off`.
     pub(crate) multicast: String,
-    /// The same in numbers; nothing where it is off.
+    /// The structured form of `multicast`. `None` if multicast is off.
     #[serde(default)]
     pub(crate) multicast_group: Option<MulticastGroup>,
     pub(crate) uptime_ms: u64,
     pub(crate) ready: bool,
     pub(crate) gates: Vec<Gate>,
-    /// This peer's newest record.
+    /// The sequence number of this peer's latest record.
     pub(crate) head: u64,
     pub(crate) members_alive: usize,
     pub(crate) queue: Queue,
     pub(crate) streams: Vec<Stream>,
     #[serde(default)]
     pub(crate) horizon: Horizon,
-    /// Where gateways of other regions connect, if they can.
+    /// The address on which this peer accepts gateways of other regions, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gateway: Option<SocketAddr>,
-    /// Other regions, where this peer is a gateway to them.
+    /// Links to other regions, if this peer is a gateway.
     #[serde(default)]
     pub(crate) links: Vec<Link>,
-    /// Flushes of caches, by reason.
+    /// The number of cache flushes, by reason.
     #[serde(default)]
     pub(crate) flushes: BTreeMap<String, u64>,
     pub(crate) socket: Socket,
@@ -73,13 +73,13 @@ pub(crate) struct SnapshotStatus {
     pub(crate) error: Option<String>,
 }
 
-/// A multicast group, and who hears this peer there.
+/// A multicast group, and how many members receive this peer's packets through it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MulticastGroup {
     pub(crate) addr: SocketAddr,
-    /// Live members that have confirmed it,
+    /// The number of live members that have confirmed reception.
     pub(crate) heard_by: usize,
-    /// of so many others.
+    /// The total number of other live members.
     pub(crate) of: usize,
 }
 
@@ -89,14 +89,14 @@ impl From<MulticastStatus> for MulticastGroup {
     }
 }
 
-/// Records that wait for the loop.
+/// The queue of records waiting for the event loop.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Queue {
     pub(crate) records: usize,
     pub(crate) capacity: usize,
 }
 
-/// How far this peer is with one origin.
+/// This peer's progress in the stream of one origin.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Stream {
     pub(crate) peer: String,
@@ -107,25 +107,25 @@ pub(crate) struct Stream {
     pub(crate) floor: u64,
     pub(crate) log_bytes: u64,
     pub(crate) alive: bool,
-    /// What became of the origin: `open`, `down`, `left` or `restarted`.
+    /// The state of the origin: `open`, `down`, `left` or `restarted`.
     #[serde(default)]
     pub(crate) state: String,
-    /// Whether all of it is applied and nothing more is expected.
+    /// Whether every record has been applied and no more are expected.
     #[serde(default)]
     #[serde(rename = "sealed")]
     pub(crate) ended: bool,
 }
 
-/// How fresh the caches of the process provably are.
+/// The proven freshness of this process's caches.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Horizon {
-    /// Everything issued longer ago is applied; nothing while nothing is proven.
+    /// Every record older than this has been applied. `None` until there is a freshness proof.
     pub(crate) age_ms: Option<u64>,
     /// `available` or `strict`.
     pub(crate) policy: String,
-    /// Peers that can't be reached are left out.
+    /// Whether unreachable peers are excluded.
     pub(crate) among_reachable: bool,
-    /// Whose stream holds it back most.
+    /// The peer whose stream delays the horizon most.
     pub(crate) held_back_by: Option<String>,
 }
 
@@ -140,24 +140,25 @@ impl From<HorizonStatus> for Horizon {
     }
 }
 
-/// A gateway's link with another region.
+/// A gateway's link to another region.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Link {
     pub(crate) region: String,
-    /// With gateways there.
+    /// The number of connections to the region's gateways.
     pub(crate) connections: usize,
-    /// Whether this gateway publishes here what comes from there.
+    /// Whether this gateway imports the region's records into the local mesh.
     pub(crate) imports: bool,
-    /// How old what comes from there may be, where this one imports and knows it.
+    /// An upper bound on the staleness of data from the region, if this gateway imports it and the
+    /// bound is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age_ms: Option<u64>,
-    /// Whether a gateway there carries other namespaces than this one.
+    /// Whether a gateway of the region forwards different namespaces than this one.
     #[serde(default)]
     pub(crate) carries_others: bool,
-    /// Nothing is taken in from there.
+    /// Whether imports from the region are paused.
     #[serde(default)]
     pub(crate) paused: bool,
-    /// What the last try to connect came to, while there is no connection.
+    /// The latest connection error, while disconnected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) trouble: Option<String>,
 }
@@ -176,7 +177,7 @@ impl From<RegionStatus> for Link {
     }
 }
 
-/// The socket's buffers and what the kernel dropped for want of room.
+/// Socket buffer sizes, and the packets that the kernel dropped because a buffer was full.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Socket {
     pub(crate) recv_buffer_asked_bytes: u64,
@@ -253,7 +254,7 @@ const fn stream_word(state: StreamState) -> &'static str {
     }
 }
 
-/// The group and who hears this peer there, or `off`.
+/// Describes the multicast group and how many members receive from this peer, or returns `off`.
 pub(crate) fn multicast_words(multicast: Option<MulticastStatus>) -> String {
     let words = |MulticastStatus { group, heard_by, of, .. }| {
         format!("{group} heard by {heard_by} of {of}")

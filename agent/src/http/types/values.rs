@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The answer to `GET /v1/values`.
+/// The response to `GET /v1/values`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ValueAnswer {
     pub(crate) schema: u32,
@@ -26,15 +26,15 @@ pub(crate) struct SetRequest {
     pub(crate) value: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value_hex: Option<String>,
-    /// For ever without it.
+    /// The time to live. Without it, the value never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ttl_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tags: Vec<String>,
-    /// How many other holders are to have it before the answer.
+    /// The number of other replicas that must have the value before the response is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acked: Option<usize>,
-    /// How long that is waited for.
+    /// The longest wait for those replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
 }
@@ -50,17 +50,17 @@ pub(crate) struct DeleteRequest {
     pub(crate) keys_hex: Vec<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) all: bool,
-    /// Everything that was set with this tag.
+    /// Deletes every value that was set with this tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tag: Option<String>,
 }
 
-/// The answer to both.
+/// The response to a [`SetRequest`] or [`DeleteRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WrittenAnswer {
     pub(crate) schema: u32,
     pub(crate) written: usize,
-    /// Where that was waited for: how many other holders had it in time, if they were fewer.
+    /// The number of other replicas that acknowledged in time, if fewer than requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acked_only: Option<usize>,
 }

@@ -9,11 +9,11 @@ use weft::{Applied, FlushCause, Flushed, FlushedNamespace, WatchEvent};
 pub(crate) enum WatchLine {
     /// The first line.
     Hello { schema: u32, peer: String },
-    /// A record was applied here.
+    /// This peer applied a record.
     Applied(Box<AppliedLine>),
-    /// Records can't be had, and what they could have touched was dropped.
+    /// Records could not be recovered, so the entries that they might have affected were flushed.
     Flushed(FlushedLine),
-    /// So many records were not told, and the agent does not have them (any more): these of an origin.
+    /// The stream skipped `missed` records of one origin, because the agent does not have them.
     Lagged {
         missed: u64,
         #[serde(default)]
@@ -25,34 +25,34 @@ pub(crate) enum WatchLine {
         #[serde(default)]
         to: u64,
     },
-    /// Nothing happened for a while.
+    /// The stream has been idle for the keepalive interval.
     Keepalive,
-    /// The agent leaves; nothing follows.
+    /// The agent is leaving the mesh. This is the last line.
     End,
 }
 
-/// A line as it is written.
+/// A [`WatchLine`] with its cursor, as written to the stream.
 #[derive(Debug, Serialize)]
 pub(crate) struct WatchLineAt {
     #[serde(flatten)]
     pub(crate) line: WatchLine,
-    /// With it a reader goes on after this line, at any agent of the mesh.
+    /// Resumes the stream after this line, at any agent of the mesh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cursor: Option<String>,
 }
 
-/// Caches were flushed, in full or in part.
+/// A full or partial cache flush.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FlushedLine {
-    /// For people.
+    /// A human-readable explanation.
     pub(crate) reason: String,
-    /// `joined`, `away`, or `gone` where no peer has some records any more.
+    /// `joined`, `away`, `repaired`, or `gone` if some records are unavailable from every peer.
     #[serde(default)]
     pub(crate) cause: String,
-    /// Which caches; absent for all of them.
+    /// The flushed namespaces. Absent if all were flushed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) namespaces: Option<Vec<FlushedNamespaceRow>>,
-    /// The records that are gone.
+    /// The range of unrecoverable records.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) gone: Option<GoneRow>,
 }
@@ -60,7 +60,7 @@ pub(crate) struct FlushedLine {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FlushedNamespaceRow {
     pub(crate) name: String,
-    /// All of it, and not only a part.
+    /// Whether the entire namespace was flushed.
     pub(crate) whole: bool,
 }
 
@@ -82,7 +82,7 @@ impl From<&Flushed> for FlushedLine {
                 let (origin, boot, from, to) = (origin.clone(), *boot, *from, *to);
                 ("gone", Some(GoneRow { origin, boot, from, to }))
             }
-            // Nothing that this interface has a word for.
+            // `FlushCause` is non-exhaustive, and the schema has no name for other causes.
             _ => ("other", None),
         };
         let row = |one: &FlushedNamespace| FlushedNamespaceRow {
@@ -98,30 +98,31 @@ impl From<&Flushed> for FlushedLine {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AppliedLine {
     pub(crate) namespace: String,
-    /// `key`, `tag`, `prefix`, `pattern`, `cascade`, `lease`, `message`, or `namespace` for all of it.
+    /// `key`, `tag`, `prefix`, `pattern`, `cascade`, `lease`, `message`, or `namespace` for a whole
+    /// namespace.
     pub(crate) kind: String,
-    /// Caches may still show what it drops, as stale.
+    /// Whether caches may still serve the invalidated entries as stale.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) soft: bool,
-    /// Why, if the publisher said so.
+    /// The publisher's reason, if it gave one.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) reason: Option<String>,
-    /// The region that it was written in, if another one.
+    /// The region in which the record was published, unless it is the local one.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) region: Option<String>,
     /// The key's hash, 16 hexadecimal digits.
     pub(crate) hash: String,
-    /// The tag, the prefix, the pattern or the key of a message, and the key where the namespace carries
-    /// keys; if it is text.
+    /// The tag, prefix, pattern or message key, if it is valid UTF-8. An invalidated key is present
+    /// only if the namespace sends keys in its records.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) key: Option<String>,
-    /// The same, where it isn't text.
+    /// Replaces `key` if that is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) key_hex: Option<String>,
-    /// What a message says, if it is text.
+    /// The payload of a message, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) message: Option<String>,
-    /// The same, where it isn't text.
+    /// Replaces `message` if that is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) message_hex: Option<String>,
     pub(crate) origin: String,
@@ -130,10 +131,10 @@ pub(crate) struct AppliedLine {
     /// 16 hexadecimal digits; the first 12 are milliseconds since 1970.
     #[serde(default)]
     pub(crate) version: String,
-    /// On the agent's monotonic clock; comparable on one machine only. 0 where it was read from the log
-    /// later.
+    /// When the record was applied, on the agent's monotonic clock, so comparable only on one
+    /// machine. 0 if the event was replayed from the log.
     pub(crate) applied_at_ns: u64,
-    /// Published by this very peer.
+    /// Whether this peer published the record.
     pub(crate) local: bool,
 }
 
@@ -145,13 +146,13 @@ impl From<WatchEvent> for WatchLine {
             WatchEvent::Lagged { origin, boot, from, to, .. } => {
                 Self::Lagged { missed: to - from + 1, origin, boot, from, to }
             }
-            // Nothing that this interface has a word for.
+            // `WatchEvent` is non-exhaustive, and the schema has no type for other events.
             _ => Self::Keepalive,
         }
     }
 }
 
-/// Bytes as text, or else as hexadecimal digits.
+/// Returns `bytes` as text if they are valid UTF-8, and otherwise in hexadecimal.
 fn text_or_hex(bytes: Option<Vec<u8>>) -> (Option<String>, Option<String>) {
     match bytes.map(String::from_utf8) {
         None => (None, None),
