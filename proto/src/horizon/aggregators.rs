@@ -1,9 +1,10 @@
 //! Selection of peers for freshness queries. Proofs reach every peer in two or three rounds, at a
 //! cost that is not quadratic in the mesh size.
 //!
-//! The streams are divided into parts, and hashing selects two *keepers* (aggregators) per part. A
-//! keeper queries every origin in its part, and one keeper of each other part. Other peers query
-//! one keeper for everything. Inconsistent member lists reduce freshness but never correctness.
+//! The streams are divided into parts, and hashing selects two *aggregators* per part. An
+//! aggregator queries every origin in its part, and one aggregator of each other part. Other peers
+//! query one aggregator for everything. Inconsistent member lists reduce freshness but never
+//! correctness.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +13,17 @@ use crate::id::{Boot, Origin, PeerId};
 use crate::rng::{Rng, mix};
 use crate::stream::bucket_of;
 
-/// Peers up to which everybody asks everybody.
+/// Maximum mesh size at which every peer queries every other.
 const EVERYBODY_MAX: usize = 4;
-/// Beside one question in so many a random member is asked, so that no choice of keepers can cut a
-/// peer off. Not in its place: a peer that is no keeper knows less, and two who asked one another in turn
-/// would both fall behind.
+/// One round in this many also queries a random member, so that no choice of aggregators can
+/// isolate a peer.
+///
+/// The aggregator is still queried: other peers know less, and two of them that queried only each
+/// other would both fall behind.
 const RANDOM_ONE_IN: usize = 8;
 
-/// Into how many parts the streams of a mesh are divided: a keeper asks 30 or so origins itself.
+/// Returns the number of parts for a mesh size, chosen so that an aggregator queries about 30
+/// origins.
 pub(super) const fn parts_for(live: usize) -> usize {
     match live {
         0..=32 => 1,
@@ -28,7 +32,8 @@ pub(super) const fn parts_for(live: usize) -> usize {
     }
 }
 
-/// How often a peer asks. Two questions' time (three in more than one part) is the usual lag.
+/// Returns the query interval. The watermark typically lags by two intervals, or three with several
+/// parts.
 pub(super) const fn period_for(live: usize) -> Duration {
     match live {
         0..=32 => Duration::from_millis(400),
@@ -37,7 +42,7 @@ pub(super) const fn period_for(live: usize) -> Duration {
     }
 }
 
-/// The part of a stream: the bucket of its fingerprint (W-19), folded.
+/// Returns a stream's part: its digest bucket (W-19) modulo the number of parts.
 pub(super) fn part_of(origin: Origin, parts: usize) -> usize {
     bucket_of(origin) % parts
 }
@@ -46,12 +51,12 @@ const fn all(parts: usize) -> u32 {
     (1 << parts) - 1
 }
 
-/// The keepers of each part.
+/// Returns the aggregators of each part.
 pub(super) fn keepers(own: PeerId, live: &BTreeMap<PeerId, Boot>) -> Vec<[PeerId; 2]> {
     (0..parts_for(live.len())).map(|part| keepers_of(part, own, live)).collect()
 }
 
-/// The two members with the greatest hash with `part`.
+/// Returns the two members with the highest hash for `part` (rendezvous hashing).
 fn keepers_of(part: usize, own: PeerId, live: &BTreeMap<PeerId, Boot>) -> [PeerId; 2] {
     let rank = |peer: PeerId| mix(peer.0 ^ mix(part as u64 + 1));
     let mut first = (rank(own), own);
@@ -67,7 +72,7 @@ fn keepers_of(part: usize, own: PeerId, live: &BTreeMap<PeerId, Boot>) -> [PeerI
     [first.1, second.1]
 }
 
-/// Whom to ask now, and for which parts.
+/// Returns the peers to query in this round, each with a bit mask of the requested parts.
 pub(super) fn targets(
     own: PeerId,
     live: &BTreeMap<PeerId, Boot>,

@@ -40,23 +40,25 @@ use self::queries::{OpenQueries, OpenQuery};
 
 pub use self::reply::Replies;
 
-/// Streams tracked: all that the streams' table holds, and members that have issued nothing.
+/// Maximum number of tracked streams: a full stream table, plus members that have issued nothing.
 const TRACKS_MAX: usize = STREAMS_MAX + MEMBERS_MAX;
-/// A stream that a newer life followed is over when nothing of it is missing and nothing was heard
-/// of it for this long: several rounds of digests between any peers.
+/// How long a superseded, fully applied stream must be quiet before it is closed. Allows for
+/// several anti-entropy rounds between any two peers.
 const SUPERSEDED_SETTLE: Duration = Duration::from_secs(3);
-/// A stream that is over and in which nothing was issued is remembered for this long, so that who
-/// still counts it does not teach it again and again.
+/// How long a closed, empty stream is remembered, so that it is not repeatedly relearned from peers
+/// that still count it.
 const EMPTY_KEPT: Duration = Duration::from_secs(60);
-/// The horizon is reckoned anew at most this often while proofs arrive.
+/// Minimum interval between recomputations of the watermark.
 const RECKON_EVERY: Duration = Duration::from_millis(5);
-/// What one host measures as four units may be five on the fastest clock beside the slowest.
+/// Relayed ages are increased by a quarter, because the fastest clock may measure five units while
+/// the slowest measures four.
 const AGE_MARGIN_ONE_IN: u32 = 4;
 const _: () = assert!(
     (SLEW_ONE_IN + 1) * AGE_MARGIN_ONE_IN < (SLEW_ONE_IN - 1) * (AGE_MARGIN_ONE_IN + 1),
-    "the margin covers clocks that are slewed apart"
+    "the age margin must cover clock slew"
 );
-/// Members up to which a new one is asked at once, by all: above it the keepers' turn is soon enough.
+/// Maximum mesh size at which every peer queries a new member immediately. Larger meshes wait for
+/// the aggregators' next round.
 const ASKED_AT_ONCE_MAX: usize = 64;
 
 /// How a peer that was declared down affects the watermark.
@@ -81,7 +83,7 @@ pub struct HorizonConfig {
 
 impl Default for HorizonConfig {
     fn default() -> Self {
-        // Short beside the seconds that detection took, long enough for a split of a few seconds.
+        // Short compared with failure detection, but long enough for a partition of a few seconds.
         Self { policy: Policy::Available, grace: Duration::from_secs(5) }
     }
 }
@@ -102,19 +104,19 @@ pub struct HorizonView {
     pub held_by: Option<Origin>,
 }
 
-/// What of a stream is applied, and its head; zeros where nothing was heard.
+/// Returns a stream's applied position and head, or zeros if the stream is unknown.
 fn marks_of(streams: &Streams, origin: Origin) -> (Seq, Seq) {
     let marks = streams.marks(origin);
     if marks.1 > Seq(0) { marks } else { forgotten(streams, origin) }
 }
 
-/// The marks of a stream that is not in the table: all of it was applied before it was forgotten.
+/// Returns the positions of an untracked stream. A forgotten stream was fully applied.
 fn forgotten(streams: &Streams, origin: Origin) -> (Seq, Seq) {
     let last = streams.forgotten(origin).unwrap_or_default();
     (last, last)
 }
 
-/// Marks of streams that are asked for in ascending order: one walk instead of a search for each.
+/// A cursor that looks up stream positions in ascending origin order, in one pass.
 struct Marks<'a, I: Iterator>(std::iter::Peekable<I>, &'a Streams);
 
 impl<'a> Marks<'a, std::iter::Empty<()>> {
@@ -124,7 +126,7 @@ impl<'a> Marks<'a, std::iter::Empty<()>> {
 }
 
 impl<I: Iterator<Item = (Origin, Seq, Seq)>> Marks<'_, I> {
-    /// As [`marks_of`].
+    /// Like [`positions_of`]. Origins must be passed in ascending order.
     fn of(&mut self, origin: Origin) -> (Seq, Seq) {
         while self.0.next_if(|&(other, _, _)| other < origin).is_some() {}
         let found = self.0.next_if(|&(other, _, _)| other == origin);
@@ -140,22 +142,22 @@ pub struct Horizon {
     config: HorizonConfig,
     tracks: BTreeMap<Origin, Track>,
     live: BTreeMap<PeerId, Boot>,
-    /// Those whom all ask, by part; empty when the members changed since they were last looked for.
+    /// The cached aggregators of each part. Cleared when the membership changes.
     keepers: Vec<[PeerId; 2]>,
     queries: OpenQueries,
     newcomers: BTreeSet<PeerId>,
     next_serial: u64,
     next_ask: Instant,
     reckoned_at: Instant,
-    /// Proofs arrived that are not reckoned with yet.
+    /// Whether the watermark must be recomputed.
     stale: bool,
-    /// Some stream found no room: nothing more can be proven.
+    /// Whether a stream could not be tracked, which prevents the watermark from advancing.
     blind: bool,
-    /// How many streams the streams' table had taken up when it was last looked through.
+    /// The value of [`Streams::taken_up`] at the last scan of the stream table.
     followed: u64,
-    /// The driver was told where to find others, or somebody else was live once.
+    /// Whether seeds or multicast are configured, or another member has been live.
     expects_others: bool,
-    /// The heads of a mesh had been taken over when the horizon was last reckoned.
+    /// Whether this peer had joined when the watermark was last computed.
     joined: bool,
     view: HorizonView,
 }
@@ -232,7 +234,8 @@ impl Horizon {
         self.learn(origin, now);
         if let Some(track) = self.tracks.get_mut(&origin) {
             if track.closed.take().is_some() {
-                // It had been counted as over and was not: what it issued meanwhile comes first.
+                // The stream was closed prematurely. Exclude it until its newer records are
+                // applied.
                 track.counted = false;
             }
             track.live = true;
@@ -268,7 +271,7 @@ impl Horizon {
         (last.peer == own.peer && last.boot > own.boot).then_some(last.boot)
     }
 
-    /// Selects the keepers again after this peer has changed its name.
+    /// Selects the aggregators again after this peer has changed its name.
     pub fn renamed(&mut self) {
         self.keepers.clear();
     }
@@ -307,11 +310,11 @@ impl Horizon {
             self.blind = true;
             return;
         }
-        // A peer that knew it before us knew it before it issued anything, and we rely on nobody's word
-        // beyond what they know: so it has issued nothing before our horizon. But while we leave
-        // others out, it may have been among them.
+        // The first peer to know this stream knew it before it issued anything, and a proof covers
+        // only the streams that its source knows. The stream therefore issued nothing before the
+        // current watermark, unless it was among the excluded streams.
         let partial = self.view.excluded > 0;
-        // And whoever was alone until now was proven fresh about itself only.
+        // A watermark computed before joining covers only this peer.
         let proven = self.view.proven.filter(|_| !partial && self.joined);
         let counted = !partial || self.config.policy == Policy::Strict;
         let serial = self.next_serial;
@@ -319,7 +322,7 @@ impl Horizon {
         self.tracks.insert(origin, Track::new(serial, proven, counted, now));
     }
 
-    /// Learns of what the streams' table has taken up since.
+    /// Starts tracking the streams added to the stream table since the last call.
     fn follow(&mut self, streams: &Streams, now: Instant) {
         if streams.taken_up() != self.followed {
             self.followed = streams.taken_up();
@@ -329,7 +332,7 @@ impl Horizon {
         }
     }
 
-    /// Drops what is over and has left the streams' table.
+    /// Drops finished streams that are empty or have left the stream table.
     fn sweep(&mut self, streams: &Streams, now: Instant) {
         self.followed = 0;
         self.follow(streams, now);
@@ -345,7 +348,7 @@ impl Horizon {
         }
     }
 
-    // Questions.
+    // Queries.
 
     /// Returns the queries that are due, with their recipients.
     pub fn due(
@@ -440,7 +443,7 @@ impl Horizon {
         }
     }
 
-    /// All of an answer is here.
+    /// Applies the proofs in a complete response.
     fn accept(&mut self, from: Origin, asked: OpenQuery, streams: &Streams, now: Instant) {
         let Some(answer) = asked.answer else { return };
         self.follow(streams, now);
@@ -462,7 +465,7 @@ impl Horizon {
             let told = &answer.parts[part];
             (asked.wanted & (1 << part) != 0 && told.age != AGE_UNKNOWN).then_some(told)
         };
-        // All that the parts told as the same hold, in one walk.
+        // Prove the streams of all unchanged parts in one pass.
         let mut marks = Marks::new(streams);
         for (&origin, track) in &mut self.tracks {
             let told = usable(part_of(origin, asked.parts));
@@ -491,7 +494,7 @@ impl Horizon {
         }
     }
 
-    // Reckoning.
+    // Computing the watermark.
 
     /// Records that more of a stream was applied, which may complete pending proofs.
     pub fn applied(&mut self, origin: Origin) {
@@ -516,7 +519,7 @@ impl Horizon {
         while let Some((&origin, track)) = others.next() {
             let (applied, head) = marks.of(origin);
             track.settle(applied);
-            // Lives of one peer follow one another, the newest last.
+            // A peer's generations are adjacent, with the newest last.
             let newer = others.peek().is_some_and(|(next, _)| next.peer == origin.peer);
             let older_self = origin.peer == own.peer && origin.boot < own.boot;
             if !track.live && (newer || older_self) {
@@ -545,7 +548,7 @@ impl Horizon {
                 Some(_) => {}
             }
         }
-        // Before it has joined, a peer knows that there is more than it knows of.
+        // A peer that has not joined yet cannot know all streams.
         let blind = self.blind || (!streams.joined() && self.expects_others);
         let moment = match (unproven, least) {
             _ if blind => None,
@@ -578,7 +581,7 @@ impl Horizon {
     /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         self.queries.check_invariants();
-        assert!(self.tracks.len() <= TRACKS_MAX, "too many tracks");
+        assert!(self.tracks.len() <= TRACKS_MAX, "too many tracked streams");
         for track in self.tracks.values() {
             track.check_invariants();
         }

@@ -9,32 +9,32 @@ use crate::limits::{LOST_MEMBER_AGE, PROOFS_WAITING_MAX};
 use crate::time::Instant;
 use crate::wire::section::Class;
 
-/// What is proven about one stream, and the proofs whose heads are not applied yet.
+/// The proofs for one stream, including those whose heads are not applied yet.
 #[derive(Clone, Debug)]
 pub(super) struct Track {
-    /// The order in which streams became known here: a proof vouches for no stream that was not
-    /// known when it was asked for.
+    /// The order in which this peer learned of the stream. A response proves nothing about streams
+    /// learned after its query was sent.
     pub(super) serial: u64,
-    /// The newest moment of any proof: what may be passed on.
+    /// The latest instant of any proof. This is what is relayed to other peers.
     pub(super) known: Option<Instant>,
-    /// The newest moment of a proof whose head is applied here.
+    /// The latest instant of a proof whose head is applied locally.
     pub(super) proven: Option<Instant>,
-    /// Proofs whose heads are not applied yet, both numbers ascending.
+    /// Proofs whose heads are not applied yet, ascending in both head and instant.
     waiting: Vec<(Seq, Instant)>,
-    /// Nothing follows this number.
+    /// The final sequence number, if the stream is closed.
     pub(super) closed: Option<Seq>,
-    /// Whether the horizon waits for it.
+    /// Whether the watermark waits for this stream.
     pub(super) counted: bool,
-    /// Whether its origin is a live member, in the lifetime of this stream.
+    /// Whether this generation of the origin is a live member.
     pub(super) live: bool,
-    /// Since when it is not.
+    /// When the origin stopped being live.
     pub(super) gone_since: Instant,
-    /// Since when a newer life of its peer is known.
+    /// When a newer generation of the origin became known.
     pub(super) superseded_since: Option<Instant>,
 }
 
 impl Track {
-    /// A stream of which everything before `proven` is known to be applied.
+    /// Creates the state of a stream whose records before `proven` are known to be applied.
     pub(super) const fn new(
         serial: u64,
         proven: Option<Instant>,
@@ -54,13 +54,13 @@ impl Track {
         }
     }
 
-    /// Whether its origin is live, or may yet come back with what it issued: a peer that was away for
-    /// longer flushes everything, and so does whoever meets it again.
+    /// Returns `true` if the origin is live or may still return with its records. After a longer
+    /// absence, both the origin and the peers that meet it again flush everything.
     pub(super) fn is_awaited(&self, now: Instant) -> bool {
         self.live || now < self.gone_since + LOST_MEMBER_AGE
     }
 
-    /// Takes a proof. `applied` is what is applied of the stream.
+    /// Adds a proof, given the stream's current applied position.
     pub(super) fn prove(&mut self, head: Seq, moment: Instant, applied: Seq) {
         self.known = self.known.max(Some(moment));
         if head <= applied {
@@ -72,14 +72,14 @@ impl Track {
         }
         self.waiting.retain(|&(other, at)| other < head || at > moment);
         if self.waiting.len() == PROOFS_WAITING_MAX {
-            // The lowest heads are applied first; the last gives way to what is newer.
+            // The lowest heads are applied first, so replace the last entry with the newer proof.
             self.waiting.pop();
         }
         let place = self.waiting.partition_point(|&(other, _)| other < head);
         self.waiting.insert(place, (head, moment));
     }
 
-    /// Moves what was waited for, now that everything up to `applied` is applied.
+    /// Completes the pending proofs whose heads are at or below `applied`.
     pub(super) fn settle(&mut self, applied: Seq) {
         let reached = self.waiting.partition_point(|&(head, _)| head <= applied);
         for (_, moment) in self.waiting.drain(..reached) {
@@ -91,7 +91,7 @@ impl Track {
         !self.waiting.is_empty()
     }
 
-    /// Whether it is over and everything of it is applied.
+    /// Returns `true` if the stream is closed and fully applied.
     pub(super) fn is_done(&self, applied: Seq) -> bool {
         self.closed.is_some_and(|last| applied >= last)
     }
@@ -106,9 +106,12 @@ impl Track {
 
     /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
-        assert!(self.waiting.len() <= PROOFS_WAITING_MAX, "too many proofs wait");
-        assert!(self.waiting.is_sorted(), "proofs wait in order");
-        assert!(self.waiting.iter().map(|(_, at)| at).is_sorted(), "later heads prove later");
-        assert!(self.proven <= self.known, "proven is known");
+        assert!(self.waiting.len() <= PROOFS_WAITING_MAX, "too many pending proofs");
+        assert!(self.waiting.is_sorted(), "pending proofs must be sorted by head");
+        assert!(
+            self.waiting.iter().map(|(_, at)| at).is_sorted(),
+            "pending proofs must be sorted by instant"
+        );
+        assert!(self.proven <= self.known, "proven instant exceeds latest proof");
     }
 }

@@ -10,12 +10,12 @@ use crate::limits::{LISTED_HELD_MAX, LISTED_MAX, QUERIES_MAX};
 use crate::time::Instant;
 use crate::wire::section::{Class, FreshnessReply, Listed, Listing};
 
-/// A question under way.
+/// An outstanding query and the parts of its response received so far.
 #[derive(Debug)]
 pub(super) struct OpenQuery {
     pub(super) peer: PeerId,
     pub(super) sent_at: Instant,
-    /// Streams with a serial up to this were known when it was sent.
+    /// The highest stream serial that was known when the query was sent.
     pub(super) serial: u64,
     pub(super) wanted: u32,
     pub(super) parts: usize,
@@ -38,7 +38,7 @@ impl OpenQuery {
     }
 }
 
-/// Questions by nonce.
+/// The outstanding queries, by nonce.
 #[derive(Debug)]
 pub(super) struct OpenQueries {
     under_way: BTreeMap<u64, OpenQuery>,
@@ -51,7 +51,7 @@ impl OpenQueries {
         Self { under_way: BTreeMap::new(), next_nonce: 0, held: 0 }
     }
 
-    /// Notes a question; its nonce.
+    /// Registers a query and returns its nonce.
     pub(super) fn begin(&mut self, asked: OpenQuery) -> u64 {
         while self.under_way.len() >= QUERIES_MAX {
             let Some((_, old)) = self.under_way.pop_first() else { break };
@@ -63,7 +63,7 @@ impl OpenQueries {
         nonce
     }
 
-    /// Takes an answer; returns the question when all of it is here.
+    /// Stores a reply. Returns the query if its response is now complete.
     pub(super) fn answered(&mut self, from: PeerId, answer: FreshnessReply) -> Option<OpenQuery> {
         let nonce = answer.nonce;
         let asked = self.under_way.get_mut(&nonce).filter(|asked| asked.peer == from)?;
@@ -74,7 +74,7 @@ impl OpenQueries {
         self.take_complete(nonce)
     }
 
-    /// Takes a listing; returns the question when all of it is here.
+    /// Stores a listing. Returns the query if its response is now complete.
     pub(super) fn listed(&mut self, from: PeerId, listing: &Listing) -> Option<OpenQuery> {
         let asked = self.under_way.get_mut(&listing.nonce).filter(|asked| asked.peer == from)?;
         for &(origin, head) in &listing.entries {
@@ -88,12 +88,12 @@ impl OpenQueries {
         self.take_complete(listing.nonce)
     }
 
-    /// Whether `from` was asked under this nonce and has not answered in full.
+    /// Returns `true` if a query with this nonce was sent to `from` and is not fully answered.
     pub(super) fn is_under_way(&self, from: PeerId, nonce: u64) -> bool {
         self.under_way.get(&nonce).is_some_and(|asked| asked.peer == from)
     }
 
-    /// Listed streams that are held.
+    /// Returns the number of buffered listing entries.
     #[cfg(test)]
     pub(super) const fn held(&self) -> usize {
         self.held
@@ -110,9 +110,9 @@ impl OpenQueries {
 
     /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
-        assert!(self.under_way.len() <= QUERIES_MAX, "too many questions");
+        assert!(self.under_way.len() <= QUERIES_MAX, "too many outstanding queries");
         let held: usize = self.under_way.values().map(|asked| asked.listed.len()).sum();
-        assert_eq!(held, self.held, "listed streams are counted");
+        assert_eq!(held, self.held, "buffered entry count out of sync");
         assert!(held <= LISTED_HELD_MAX, "too many listed streams");
     }
 }

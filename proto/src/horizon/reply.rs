@@ -17,7 +17,7 @@ use crate::wire::section::{
     AGE_UNKNOWN, Class, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
 
-/// How many records wait, by [priority](Priority).
+/// The number of queued records, by [priority](Priority).
 type Queued = [usize; Priority::COUNT];
 
 /// Queries waiting for the publish queue. A member's newer query replaces its older one.
@@ -25,7 +25,8 @@ type Queued = [usize; Priority::COUNT];
 pub struct Replies {
     arrived: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
     marked: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
-    /// When the marked ones were, and how many records were queued before them, by priority.
+    /// When the queries in `waiting` were admitted, and how many records are still queued ahead of
+    /// them.
     mark: Option<(Instant, Queued)>,
 }
 
@@ -73,7 +74,7 @@ impl Replies {
 }
 
 impl Horizon {
-    /// Fingerprints of the streams known, and of their heads, by part.
+    /// Returns two fingerprints per part: of the set of known streams, and of their heads.
     pub(super) fn prints(&self, parts: usize, streams: &Streams) -> (Vec<u64>, Vec<u64>) {
         let (mut of_streams, mut of_heads) = (vec![0; parts], vec![0; parts]);
         let mut marks = Marks::new(streams);
@@ -134,11 +135,11 @@ impl Horizon {
     }
 }
 
-/// How old the oldest proof of these streams is at `at`, in microseconds, rounded up.
+/// Returns the age at `at` of the oldest proof among these streams, in microseconds, rounded up.
 fn age_of(tracks: &[(Origin, &Track)], own: Origin, asker: Origin, at: Instant) -> u32 {
     let mut oldest = at;
     for (origin, track) in tracks {
-        // The asker knows its own stream better, and ours goes by our head.
+        // The requester knows its own stream, and the head in the reply covers the local one.
         if track.class() != Class::Counted || *origin == asker || *origin == own {
             continue;
         }
@@ -149,7 +150,7 @@ fn age_of(tracks: &[(Origin, &Track)], own: Origin, asker: Origin, at: Instant) 
     u32::try_from(micros).unwrap_or(AGE_UNKNOWN)
 }
 
-/// Lists a part; how many entries of each class that took.
+/// Appends the listings for a part, and returns the number of entries in each class.
 fn list(
     nonce: u64,
     part: usize,

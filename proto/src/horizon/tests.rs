@@ -1,4 +1,4 @@
-//! The horizon by itself: what it takes from answers, and what not.
+//! Unit tests of the watermark: which responses advance it and which are ignored.
 
 use super::*;
 use crate::id::ClusterName;
@@ -16,7 +16,7 @@ fn at(millis: u64) -> Instant {
     Instant::from_nanos(millis * 1_000_000)
 }
 
-/// Peer 1 among peers 2 to `n`, joined, having applied what it heard of.
+/// Peer 1, joined to a mesh with peers 2 to `n`.
 struct Bench {
     horizon: Horizon,
     streams: Streams,
@@ -39,7 +39,7 @@ impl Bench {
         self.streams.hear(head, PeerId(peer), at(0)).unwrap();
     }
 
-    /// Asks at `now`; the questions by peer.
+    /// Starts a query round at `now`, and returns the queries by recipient.
     fn ask(&mut self, now: Instant) -> BTreeMap<PeerId, FreshnessQuery> {
         self.horizon.next_ask = Instant::ZERO;
         self.horizon.due(now, &self.streams, &mut Rng::new(1)).into_iter().collect()
@@ -78,7 +78,7 @@ fn an_answer_counts_from_when_it_was_asked_for_once_its_head_is_applied() {
     bench.answer(2, &queries[&PeerId(2)], 5, AGE_UNKNOWN, Listed::Same);
     assert_eq!(bench.proven(at(2_000)), None, "five records are not applied");
     apply(&mut bench, 2, 4);
-    assert_eq!(bench.proven(at(2_100)), None, "one is not");
+    assert_eq!(bench.proven(at(2_100)), None, "one record is not applied");
     apply(&mut bench, 2, 5);
     assert_eq!(bench.proven(at(2_200)), Some(at(1_000)));
 }
@@ -100,12 +100,12 @@ fn an_answerer_that_knows_more_is_not_relied_on_before_all_of_it_is_known() {
     let queries = bench.ask(at(1_000));
     let query = &queries[&PeerId(2)];
     bench.answer(2, query, 0, 1, Listed::Entries([2, 1, 0]));
-    assert_eq!(bench.proven(at(1_100)), None, "three streams are to be listed");
+    assert_eq!(bench.proven(at(1_100)), None, "three entries are outstanding");
     bench.list(2, query, Class::Counted, &[(origin(1), Seq(0)), (origin(2), Seq(0))]);
     bench.list(2, query, Class::Counted, &[(origin(1), Seq(0)), (origin(2), Seq(0))]);
-    assert_eq!(bench.proven(at(1_200)), None, "a doubled packet is not the missing one");
+    assert_eq!(bench.proven(at(1_200)), None, "duplicate listings do not count");
     bench.list(2, query, Class::Excluded, &[(origin(9), Seq(0))]);
-    assert_eq!(bench.proven(at(1_300)), None, "nothing is proven about the excluded one");
+    assert_eq!(bench.proven(at(1_300)), None, "the excluded stream has no proof");
     assert_eq!(bench.horizon.view().held_by, Some(origin(9)));
     let _ = bench.proven(at(20_000));
     assert!(bench.horizon.view().excluded == 1 && bench.horizon.view().proven >= Some(at(999)));
@@ -116,7 +116,7 @@ fn a_listed_stream_that_found_no_room_makes_the_answer_worthless() {
     let mut bench = Bench::new(2, Policy::Available);
     let queries = bench.ask(at(1_000));
     let query = &queries[&PeerId(2)];
-    // The streams were never told of it, as when their table is full.
+    // `Streams` is not told about peer 9, as if its table were full.
     bench.list(
         2,
         query,
@@ -133,7 +133,7 @@ fn a_listed_stream_that_found_no_room_makes_the_answer_worthless() {
 #[test]
 fn a_listed_stream_that_found_no_room_is_not_passed_over_once_there_is_room_again() {
     let mut bench = Bench::new(2, Policy::Available);
-    // Streams that are over and empty: they hold nothing back, and are dropped after a while.
+    // Closed, empty streams do not hold back the watermark, and are dropped after a while.
     for peer in 0..TRACKS_MAX as u64 {
         bench.horizon.learn(origin(1_000 + peer), at(0));
         bench.horizon.close(origin(1_000 + peer), Seq(0));
@@ -143,11 +143,11 @@ fn a_listed_stream_that_found_no_room_is_not_passed_over_once_there_is_room_agai
     let entries = [(origin(1), Seq(0)), (origin(2), Seq(0)), (origin(9), Seq(7))];
     bench.list(2, query, Class::Counted, &entries);
     bench.answer(2, query, 0, 1, Listed::Entries([3, 0, 0]));
-    assert_eq!(bench.proven(at(1_100)), None, "there is more than there is room for");
+    assert_eq!(bench.proven(at(1_100)), None, "the stream limit is exceeded");
     let later = at(2_000) + EMPTY_KEPT;
     let _ = bench.proven(later);
-    assert!(bench.horizon.tracks.len() < 10, "there is room again");
-    assert_eq!(bench.proven(later + Duration::from_secs(1)), None, "and peer 9 still unknown");
+    assert!(bench.horizon.tracks.len() < 10, "empty streams are dropped");
+    assert_eq!(bench.proven(later + Duration::from_secs(1)), None, "peer 9 is still unknown");
 }
 
 #[test]
@@ -159,11 +159,11 @@ fn who_is_met_while_others_are_left_out_inherits_no_horizon() {
     bench.horizon.down(PeerId(3), at(1_200));
     let queries = bench.ask(at(10_000));
     bench.answer(2, &queries[&PeerId(2)], 0, AGE_UNKNOWN, Listed::Same);
-    assert_eq!(bench.proven(at(10_100)), Some(at(10_000)), "peer 3 is left out");
-    // Peer 9 may have been where peer 3 is, and issued what nobody here has seen.
+    assert_eq!(bench.proven(at(10_100)), Some(at(10_000)), "peer 3 is excluded");
+    // Peer 9 may have been partitioned with peer 3, and issued records that are unknown here.
     bench.horizon.up(origin(9), &bench.streams, at(10_200));
     let _ = bench.proven(at(10_300));
-    assert_eq!(bench.horizon.view().excluded, 2, "it is left out until it has caught up");
+    assert_eq!(bench.horizon.view().excluded, 2, "peer 9 is excluded until caught up");
     let query = FreshnessQuery { nonce: 1, wanted: 1, streams: vec![0], heads: vec![0] };
     let (_, listings) = bench.horizon.answer(origin(2), &query, &bench.streams, at(10_400));
     let vouched = listings.iter().filter(|listing| listing.class == Class::Counted);
@@ -184,7 +184,10 @@ fn a_stream_that_became_known_after_the_question_gains_nothing_by_its_answer() {
 fn answers_and_listings_that_nobody_asked_for_mean_nothing() {
     let mut bench = Bench::new(3, Policy::Available);
     let queries = bench.ask(at(1_000));
-    assert!(!bench.horizon.expects(PeerId(3), queries[&PeerId(2)].nonce), "another was asked");
+    assert!(
+        !bench.horizon.expects(PeerId(3), queries[&PeerId(2)].nonce),
+        "the query went to peer 2"
+    );
     bench.answer(3, &queries[&PeerId(2)], 0, 1, Listed::Same);
     assert_eq!(bench.proven(at(1_100)), None);
     let mut forged = queries[&PeerId(2)].clone();
@@ -229,12 +232,12 @@ fn a_live_member_can_be_neither_closed_by_others_nor_forgotten() {
     let queries = bench.ask(at(1_350));
     bench.answer(2, &queries[&PeerId(2)], 0, AGE_UNKNOWN, Listed::Same);
     assert_eq!(bench.proven(at(1_380)), Some(at(1_350)));
-    // It lives after all: nothing that it issued meanwhile may be passed over.
+    // Peer 3 turns out to be alive, so the records that it issued while down must not be skipped.
     bench.horizon.up(origin(3), &bench.streams, at(1_400));
     let queries = bench.ask(at(1_500));
     bench.answer(2, &queries[&PeerId(2)], 0, AGE_UNKNOWN, Listed::Same);
     assert_eq!(bench.proven(at(1_600)), Some(at(1_500)));
-    assert_eq!(bench.horizon.view().excluded, 1, "it does not count before it has caught up");
+    assert_eq!(bench.horizon.view().excluded, 1, "peer 3 is excluded until caught up");
     bench.answer(3, &queries[&PeerId(3)], 0, AGE_UNKNOWN, Listed::Same);
     let _ = bench.proven(at(1_700));
     assert_eq!(bench.horizon.view().excluded, 0);
@@ -250,9 +253,9 @@ fn who_was_fresh_alone_vouches_for_nobody_it_has_just_met() {
     bench.horizon.up(origin(3), &bench.streams, at(5_001));
     let query = FreshnessQuery { nonce: 1, wanted: 1, streams: vec![0], heads: vec![0] };
     let (answer, _) = bench.horizon.answer(origin(3), &query, &bench.streams, at(5_002));
-    assert_eq!(answer.parts[0].age, AGE_UNKNOWN, "it knows nothing of what peer 2 has issued");
+    assert_eq!(answer.parts[0].age, AGE_UNKNOWN, "there is no proof for peer 2");
     bench.streams.finish_joining();
-    assert_eq!(bench.proven(at(5_100)), Some(at(5_000)), "and stands still until both have spoken");
+    assert_eq!(bench.proven(at(5_100)), Some(at(5_000)), "the watermark waits for both peers");
 }
 
 #[test]
@@ -266,7 +269,7 @@ fn who_left_while_it_was_left_out_is_so_until_all_of_its_stream_is_applied() {
         (bench.horizon.leaves_out(origin(2), &bench.streams), bench.horizon.view().excluded)
     };
     assert_eq!(left_out(&bench), (true, 1));
-    // Its farewell comes by others, and its last records after that.
+    // The farewell arrives through other peers, before the last records.
     bench.hear(2, 5);
     bench.horizon.close(origin(2), Seq(5));
     let _ = bench.proven(at(9_200));
@@ -288,7 +291,7 @@ fn who_was_declared_dead_is_left_out_for_a_day_and_then_gone() {
         let _ = bench.proven(day);
         assert_eq!(bench.horizon.view().excluded, 0);
         let remembered = bench.horizon.tracks.contains_key(&origin(2));
-        assert_eq!(usize::from(remembered), left, "{policy:?}: only an operator ends it");
+        assert_eq!(usize::from(remembered), left, "{policy:?}: strict policy keeps the stream");
     }
 }
 
@@ -298,13 +301,13 @@ fn a_question_waits_for_what_was_queued_before_it_whatever_goes_ahead() {
     let query = FreshnessQuery { nonce: 1, wanted: 1, streams: vec![0], heads: vec![0] };
     replies.asked(origin(2), query);
     replies.queued(at(1), [2, 1]);
-    // One that waited and two that came later, all of a high priority.
+    // One record queued before the query and two after it, all of high priority.
     (0..3).for_each(|_| replies.took_one(Priority::High));
     assert!(!replies.are_ready() && replies.take_ready().is_none());
     replies.took_one(Priority::Normal);
-    replies.queued(at(2), [3, 5]); // two came since
+    replies.queued(at(2), [3, 5]); // two more were queued
     assert!(!replies.are_ready());
     replies.took_one(Priority::Normal);
-    let (asked_at, questions) = replies.take_ready().expect("all that waited then is out");
+    let (asked_at, questions) = replies.take_ready().expect("all earlier records are published");
     assert_eq!((asked_at, questions.len()), (at(1), 1));
 }

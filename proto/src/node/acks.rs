@@ -47,7 +47,7 @@ impl Node {
         self.membership.member(peer)
     }
 
-    /// A peer tells how far it has applied the own stream, or one of an earlier life.
+    /// Handles an acknowledgement of the local stream or of a previous generation's stream.
     pub(super) fn on_ack(&mut self, now: Now, from: PacketSource, ack: Ack) {
         #[cfg(feature = "planted")]
         let ack = if self.config.planted.gaps_confirmed {
@@ -57,7 +57,8 @@ impl Node {
         };
         #[cfg(feature = "planted")]
         let ack = Ack { adopted: ack.adopted && !self.config.planted.adopted_confirmed, ..ack };
-        // An earlier process of this name, or another one, says nothing for the one that is here.
+        // Only the member's current generation can confirm records, not an earlier process or a
+        // duplicate of its name.
         let adopted = ack.adopted || !self.is_live_origin(from.origin);
         let ack = Ack { adopted, ..ack };
         if ack.boot == self.streams.own().boot {
@@ -68,8 +69,7 @@ impl Node {
         }
     }
 
-    /// Tells origins how far their streams are applied here, as it falls due. What counts as applied is
-    /// confirmed once the driver has carried it out.
+    /// Sends the acknowledgements that are due, once the driver has applied all pending outputs.
     pub(super) fn confirm_due(&mut self, now: Now) {
         if !self.outputs.are_applied() {
             return;

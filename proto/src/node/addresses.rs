@@ -13,16 +13,16 @@ use crate::id::PeerId;
 use crate::member::{Answered, Identity, MEMBERS_MAX, MemberTransmit, Target, Unreached};
 use crate::time::{Instant, Now};
 
-/// Where members were heard from that can't be reached where they say.
+/// The observed source addresses of members whose advertised addresses are unreachable.
 #[derive(Debug)]
 pub(super) struct Routes {
     reach: Reach,
     heard: BTreeMap<PeerId, Option<SocketAddr>>,
-    /// A packet of this peer's own came back to its port: when, and from where.
+    /// When and from where this peer last received one of its own packets.
     pub(super) echoed: Option<(Instant, SocketAddr)>,
 }
 
-/// How long an own packet that came back is told of: seeds are asked every quarter of a minute.
+/// How long a self-addressed packet is reported. Seeds are contacted every 15 seconds.
 const ECHO_TOLD_FOR: Duration = Duration::from_secs(60);
 
 impl Routes {
@@ -30,7 +30,7 @@ impl Routes {
         Self { reach, heard: BTreeMap::new(), echoed: None }
     }
 
-    /// Where to send what is for a peer that says it is reached at `addr`.
+    /// Returns the address to use for a peer that advertises `addr`.
     fn to(&self, peer: PeerId, addr: SocketAddr) -> SocketAddr {
         let heard = || self.heard.get(&peer).copied().flatten();
         if self.reach.includes(addr) { addr } else { heard().unwrap_or(addr) }
@@ -40,7 +40,7 @@ impl Routes {
         self.heard.remove(&peer);
     }
 
-    /// Directs a message to where its receiver can be reached.
+    /// Rewrites a membership message's destination to a reachable address.
     pub(super) fn direct(&self, mut transmit: MemberTransmit) -> MemberTransmit {
         if let (Target::Addr(addr), Some(peer)) = (transmit.to, transmit.peer) {
             transmit.to = Target::Addr(self.to(peer, addr));
@@ -81,8 +81,10 @@ impl Node {
         self.routes.echoed.filter(|(at, _)| now.at < *at + ECHO_TOLD_FOR).map(|(_, from)| from)
     }
 
-    /// Where a member is reached. One that can't be reached where it says is listened for, until it has
-    /// left or is no member on record any more.
+    /// Returns the address to use for a member.
+    ///
+    /// If its advertised address is unreachable, tracks its source address until it leaves or is
+    /// removed from the member list.
     pub(super) fn route_to(&mut self, identity: &Identity) -> SocketAddr {
         let (peer, routes) = (identity.peer(), &mut self.routes);
         if !routes.reach.includes(identity.addr) && !routes.heard.contains_key(&peer) {
@@ -96,7 +98,7 @@ impl Node {
         routes.to(peer, identity.addr)
     }
 
-    /// A peer whose address is proven speaks from `from`.
+    /// Records that a packet from `peer` arrived from the verified address `from`.
     pub(super) fn heard_from(&mut self, now: Now, peer: PeerId, from: SocketAddr) {
         let Some(heard) = self.routes.heard.get_mut(&peer) else { return };
         if heard.replace(from) != Some(from) && self.spread.addr_of(peer).is_some() {

@@ -10,13 +10,14 @@ use crate::wire::packet::{HEADER_BYTES, Header, PRELUDE_BYTES};
 use crate::wire::seal::TAG_BYTES;
 use crate::wire::section::{self, Challenge, Heads, Kind, Response, Section};
 
-/// A packet with a padded challenge, or with an answer and a challenge: 136 bytes.
+/// Size of a packet with a padded challenge, or with a response and a challenge: 136 bytes.
 const CHALLENGE_PACKET_BYTES: usize =
     HEADER_BYTES + PRELUDE_BYTES + section::size(16) + section::size(32) + TAG_BYTES;
-/// A packet with an answer to a challenge.
+/// Size of a packet with only a response.
 const RESPONSE_PACKET_BYTES: usize = HEADER_BYTES + PRELUDE_BYTES + section::size(16) + TAG_BYTES;
 
-/// Whether an answer to this is larger than it, so that the address has to be proven first.
+/// Returns `true` if the response to a section is larger than the section, so the sender's address
+/// must be verified first to prevent amplification.
 const fn wants_much(section: &Section<'_>) -> bool {
     match section.kind {
         Kind::Pull | Kind::Digest | Kind::Directory | Kind::Holding => true,
@@ -38,8 +39,10 @@ impl Node {
         self.gate.window_bytes()
     }
 
-    /// Deals with challenges and their answers, which strangers may send too. For the rest, tells
-    /// whether who sent it has the standing for it.
+    /// Returns `true` if the sender is sufficiently verified for this section to be dispatched.
+    ///
+    /// Challenges and responses, which unverified senders may also send, are handled here and
+    /// return `false`.
     pub(super) fn authorize(
         &mut self,
         now: Now,
@@ -73,8 +76,8 @@ impl Node {
         }
     }
 
-    /// Asks who sent this to prove itself, with no more bytes than came. It may have no other key than
-    /// the one that it used.
+    /// Challenges the sender of a packet, unless the challenge would be larger than that packet.
+    /// Uses the packet's key, which may be the only one that the sender has.
     pub(super) fn challenge(&mut self, now: Now, from: &PacketSource, header: &Header) {
         if from.bytes < CHALLENGE_PACKET_BYTES {
             return;
@@ -101,8 +104,8 @@ impl Node {
         });
     }
 
-    /// A sender has just proven itself; what it sent before was not heard. A member's heads are
-    /// compared, anybody else is asked who it is.
+    /// Recovers from the packets dropped before a sender was verified: compares heads with a
+    /// member, or sends a hello to any other sender.
     fn on_proven(&mut self, now: Now, from: &PacketSource) {
         let live = self.spread.members().len();
         if self.spread.addr_of(from.origin.peer).is_none() {

@@ -15,21 +15,21 @@ use crate::wire::section::{
     Listing, Pull, SECTION_HEADER_BYTES,
 };
 
-/// Most sections are shorter, and are written without growing.
+/// Initial buffer capacity for a section. Most sections fit without reallocation.
 const SECTION_BYTES_USUAL: usize = 128;
 
-/// One section and where it goes.
+/// An encoded section and its destination.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) to: Destination,
     pub(super) section: Vec<u8>,
-    /// Whether it has a packet of its own, which carries nothing else along.
+    /// Whether the section is sent in its own packet, with nothing piggybacked.
     pub(super) alone: bool,
-    /// The key that closes this packet, if it is not the usual one.
+    /// The key that encrypts the packet, if not the primary key.
     pub(super) key: Option<KeyId>,
 }
 
-/// Sections that wait to be sent.
+/// The queue of outgoing control sections.
 #[derive(Debug, Default)]
 pub(super) struct Control {
     sections: VecDeque<Outgoing>,
@@ -39,8 +39,8 @@ pub(super) struct Control {
 impl Control {
     fn push(&mut self, to: Destination, fill: impl FnOnce(&mut Vec<u8>)) {
         if self.sections.len() >= CONTROL_QUEUE_MAX {
-            // Only a driver that never polls gets here. Everything in this queue is repeated by
-            // the machine that asked for it.
+            // Only reached if the driver never polls. Dropping is safe, because the state machines
+            // retransmit everything in this queue.
             self.dropped += 1;
             return;
         }
@@ -112,8 +112,7 @@ impl Control {
         self.one(to, |out| digest.put(out));
     }
 
-    /// Sections in a packet of their own, which carries nothing else along, closed with `key` if that
-    /// is accepted here.
+    /// Queues sections in their own packet, encrypted with `key` if it is in the keyring.
     pub(super) fn alone(
         &mut self,
         to: SocketAddr,
@@ -159,7 +158,7 @@ impl Control {
         self.one(to, |out| section::put(out, Kind::Probed, 0, bytes, |_| {}));
     }
 
-    /// Fills a packet to exactly `bytes`, a multiple of eight.
+    /// Queues an MTU probe padded to exactly `bytes`, which must be a multiple of eight.
     pub(super) fn probe(
         &mut self,
         to: SocketAddr,
@@ -174,7 +173,8 @@ impl Control {
         });
     }
 
-    /// Sends the heads of some buckets in as many sections as it takes; `last_flags` marks the end.
+    /// Queues the heads of the selected buckets in as many sections as needed. The last section
+    /// carries `last_flags`.
     pub(super) fn heads(
         &mut self,
         to: SocketAddr,
@@ -193,12 +193,12 @@ impl Control {
         }
     }
 
-    /// A joiner asks for all heads and shows its own.
+    /// Sends a joining peer's heads and requests all of the recipient's.
     pub(super) fn want_heads(&mut self, to: SocketAddr, streams: &Streams) {
         self.heads(to, streams, |_| true, Heads::WANTED);
     }
 
-    /// Answers a joiner with every head.
+    /// Sends all heads in response to a joining peer.
     pub(super) fn all_heads(&mut self, to: SocketAddr, streams: &Streams, flags: u8) {
         self.heads(to, streams, |_| true, Heads::ALL | flags);
     }
@@ -211,7 +211,7 @@ impl Control {
         self.sections.pop_front()
     }
 
-    /// Sections that found no room.
+    /// Returns the number of sections dropped because the queue was full.
     pub(super) const fn dropped(&self) -> u64 {
         self.dropped
     }

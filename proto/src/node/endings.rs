@@ -11,7 +11,7 @@ use crate::stream::OriginState;
 use crate::time::Now;
 use crate::wire::section::{Endings, Head};
 
-/// What the members say of an origin.
+/// Returns an origin's state according to the member list.
 fn state_of(members: &Membership, origin: Origin) -> OriginState {
     let Some((identity, state)) = members.record(origin.peer) else { return OriginState::Down };
     if identity.boot != origin.boot {
@@ -29,7 +29,8 @@ fn state_of(members: &Membership, origin: Origin) -> OriginState {
 }
 
 impl Node {
-    /// Reports the endings of this peer, and forgets the streams that everyone has.
+    /// Reports ended streams to their collectors, and forgets those that every peer has fully
+    /// applied.
     pub(super) fn review_endings(&mut self, now: Now) {
         for range in self.streams.take_lost() {
             self.flush_everything(FlushReason::Gone(range), now);
@@ -60,8 +61,8 @@ impl Node {
         self.stats.streams_forgotten += 1;
     }
 
-    /// A member is back. If it was gone for so long that either side may have forgotten streams
-    /// without the other, what they touched is unknown.
+    /// Handles a member's return. Flushes everything if it was down for at least [`AWAY_MAX`],
+    /// because either side may then have forgotten streams that the other never saw.
     pub(super) fn on_member_back(&mut self, peer: PeerId, now: Now) {
         let gone = self.repair.endings.found(peer);
         if gone.is_some_and(|since| now.at >= since + AWAY_MAX) {
@@ -99,7 +100,7 @@ impl Node {
         Ok(())
     }
 
-    /// Tells who still tracks these streams that they are forgotten here.
+    /// Notifies a peer that still tracks these streams that they have been forgotten.
     pub(super) fn tell_forgotten(
         &mut self,
         to: PacketSource,

@@ -14,23 +14,23 @@ use crate::member::Identity;
 use crate::time::{Instant, Now};
 use crate::wire::section::Ack;
 
-/// How far above a boot that was met the next one may lie: 17 s of calendar.
+/// Maximum step above an observed generation: 17 seconds of wall-clock time.
 const BOOT_LEAP_MAX: usize = 1 << 24;
-/// How often a process takes a boot above another of its name before it takes another name: parts of a
-/// mesh that were split may remember different lives.
+/// Maximum number of generation changes before the process takes another name. Several are allowed,
+/// because the sides of a partition may remember different generations.
 const BOOTS_TAKEN_MAX: u8 = 8;
-/// Earlier streams that are remembered: a boot or name changes once or twice in the life of a process.
+/// Maximum number of previous streams tracked. A process changes its identity only once or twice.
 const FORMER_MAX: usize = 16;
-/// How often members are asked what they have of them, while the peer leaves.
+/// Interval between acknowledgement requests for previous streams while leaving.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// Streams that ended with a change of this peer's boot or name before anybody had confirmed them.
+/// Streams that ended with a change of generation or name before any peer had acknowledged them.
 #[derive(Debug, Default)]
 pub(super) struct Former {
-    /// Boots taken above others of our name since it was taken.
+    /// The number of generation changes under the current name.
     boots_taken: u8,
     unconfirmed: Vec<(Origin, Seq)>,
-    /// There was no room for one more: it counts as unconfirmed for good.
+    /// Whether a stream could not be tracked. It then counts as unacknowledged permanently.
     too_many: bool,
     ask_at: Instant,
 }
@@ -44,7 +44,8 @@ impl Former {
         }
     }
 
-    /// A member tells how far it has applied one of them. A process never takes a boot twice.
+    /// Handles an acknowledgement of a previous stream. The generation identifies the stream,
+    /// because a process never reuses one.
     pub(super) fn ack(&mut self, ack: &Ack) {
         let has = |&(origin, head): &(Origin, Seq)| {
             origin.boot == ack.boot && ack.applied >= head && !ack.adopted
@@ -54,8 +55,10 @@ impl Former {
 }
 
 impl Node {
-    /// The mesh remembers a later life of ours: goes on as one above it. When that happens again and
-    /// again, it is no memory: a process that can't be found has our name, and does the same.
+    /// Switches to a generation above `seen`, which the mesh remembers for this name.
+    ///
+    /// If this keeps happening, an undiscovered process with the same name is doing the same, so
+    /// this process takes another name instead.
     pub(super) fn take_boot_above(&mut self, seen: Boot, now: Now) {
         self.former.boots_taken += 1;
         if self.former.boots_taken > BOOTS_TAKEN_MAX {
@@ -68,8 +71,10 @@ impl Node {
         self.begin_stream(now);
     }
 
-    /// Another live process has our name. The younger one keeps it: all others hold it for the newer
-    /// life, and confirm our records to it. The older one takes a name of its own, and goes on there.
+    /// Resolves a name conflict with another live process.
+    ///
+    /// The younger process keeps the name, because other peers treat it as the newer generation and
+    /// send it the acknowledgements for that name. The older process takes a new name.
     pub(super) fn give_way_to(&mut self, other: &Identity, now: Now) {
         let own = self.membership.identity();
         if own.name != other.name || (own.boot, own.addr) > (other.boot, other.addr) {
@@ -86,17 +91,18 @@ impl Node {
         self.former.boots_taken = 0;
         let name = self.config.name.numbered((self.rng.next() >> 32) as u32);
         self.close_batch(now);
-        // A confirmation names the boot alone: one for the old stream must not count for the new one.
+        // An acknowledgement identifies its stream only by generation, so change that too.
+        // Otherwise one for the old stream would count for the new one.
         self.config.boot = self.boot_above(self.config.boot);
         self.config.name = name.clone();
         self.membership.set_name(now.at, name, self.config.boot);
         self.begin_stream(now);
     }
 
-    /// Begins the stream of the boot and name that this peer has now.
+    /// Starts the stream for the current generation and name.
     fn begin_stream(&mut self, now: Now) {
-        // Nothing follows in the stream before: peers that ask how fresh we are hear so, and wait
-        // for no sign that it is over.
+        // Close the old stream, so that freshness replies report it as closed and peers need not
+        // wait for it to end.
         let before = self.streams.own_head();
         self.horizon.close(before.origin, before.head);
         self.horizon.renamed();
@@ -109,22 +115,24 @@ impl Node {
         self.introduce_again(now);
     }
 
-    /// A boot above one that was met for our name. Not the next one: where a calendar falls back
-    /// with each start and a split hides the life in between, two lives would take the same, and
-    /// number different records alike.
+    /// Returns a random generation above `seen`.
+    ///
+    /// Using `seen + 1` would be unsafe. If the wall clock resets on every start and a partition
+    /// hides the previous generation, two processes would choose the same generation and give
+    /// different records the same sequence numbers.
     fn boot_above(&mut self, seen: Boot) -> Boot {
         let leap = 1 + self.rng.below(BOOT_LEAP_MAX) as u64;
         Boot(seen.0.saturating_add(leap).max(self.config.boot.0))
     }
 
-    /// Whether somebody has what this process issued under earlier boots and names.
+    /// Returns `true` if each previous stream has been acknowledged by some peer.
     pub(super) fn former_confirmed(&mut self) -> bool {
-        // What is forgotten here was applied by all.
+        // A forgotten stream has been applied by every peer.
         self.former.unconfirmed.retain(|(origin, _)| self.streams.origin_state(*origin).is_some());
         self.former.unconfirmed.is_empty() && !self.former.too_many
     }
 
-    /// Asks some members what they have of it.
+    /// Requests acknowledgements of the previous streams from a sample of members.
     pub(super) fn ask_for_former(&mut self, now: Now) {
         if now.at < self.former.ask_at {
             return;

@@ -95,12 +95,12 @@ impl Node {
         forgotten
     }
 
-    /// A member is live.
+    /// Adds a live member to the watermark.
     pub(super) fn count_member(&mut self, origin: Origin, now: Now) {
         self.horizon.up(origin, &self.streams, now.at);
     }
 
-    /// Whether it is the life of a live member that is on record.
+    /// Returns `true` if `origin` is the current generation of a live member.
     pub(super) fn is_live_origin(&self, origin: Origin) -> bool {
         self.membership.member(origin.peer).is_some_and(|identity| identity.origin() == origin)
             && self.spread.addr_of(origin.peer).is_some()
@@ -112,7 +112,7 @@ impl Node {
         section: &Section<'_>,
     ) -> Result<(), DropReason> {
         let query = FreshnessQuery::take(section)?;
-        // Members only, and at the address they are known by: an answer can be long.
+        // A reply can be large, so answer only members, at their known addresses.
         if self.is_live_origin(from.origin) {
             self.horizon.replies.asked(from.origin, query);
         }
@@ -165,7 +165,7 @@ impl Node {
         Ok(())
     }
 
-    /// A stream reaches up to `head` at whoever says so.
+    /// Records a head reported in a freshness message.
     fn hear_of(
         &mut self,
         now: Now,
@@ -180,7 +180,7 @@ impl Node {
         self.hear(now, from.origin.peer, Head { origin, head, floor: Seq(1) })
     }
 
-    /// Tells the members where the own stream ends. Those that miss it hear it from the others.
+    /// Announces the local stream's final head. Members that miss it learn it from other peers.
     pub(super) fn say_farewell(&mut self) {
         let head = self.streams.own_head().head;
         for &peer in self.spread.members().iter().take(DIRECT_RECEIVERS_MAX) {
@@ -190,7 +190,7 @@ impl Node {
         }
     }
 
-    /// Answers the questions before which everything queued has come.
+    /// Answers the freshness queries whose preceding records have all been published.
     pub(super) fn reply(&mut self, now: Now) {
         if !self.horizon.replies.are_ready() {
             return;
@@ -204,11 +204,11 @@ impl Node {
         }
     }
 
-    /// Asks what is due, and reckons.
+    /// Sends the queries that are due, and recomputes the watermark.
     pub(super) fn drive_horizon(&mut self, now: Now) {
         let due = self.horizon.due(now.at, &self.streams, &mut self.rng);
-        // Looked at now and then: a stream that seems to follow ours, and never ends, would hold
-        // all horizons back.
+        // Check periodically for a higher generation of this peer's name. Its stream would seem to
+        // supersede the local one and never end, which would stall every peer's watermark.
         if !due.is_empty()
             && let Some(boot) = self.horizon.later_life(self.streams.own())
         {

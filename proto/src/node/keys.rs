@@ -1,7 +1,7 @@
 //! Key rotation, and diagnostics for packets that cannot be decrypted.
 //!
-//! Tracks the keys that each peer has announced, so that a new key is used only after all live peers
-//! have it.
+//! Tracks the keys that each peer has announced, so that a new key is used only after all live
+//! peers have it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -51,30 +51,32 @@ fn names(peers: &[PeerName]) -> String {
     peers.iter().map(PeerName::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// A packet with a key that is not accepted, or of another cluster, is told of for this long.
+/// How long a rejected packet is reported in diagnostics.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 
-/// What live peers said of their keys, the first one closing their packets; and who has others.
+/// The keys of live peers, and the latest packets that could not be decrypted.
 #[derive(Debug, Default)]
 pub(super) struct PeerKeys {
+    /// The key IDs that each live peer has announced, with its primary key first.
     peers: BTreeMap<PeerId, Vec<KeyId>>,
-    /// Live peers that were last heard to use another key than this one does, and which.
+    /// Live peers whose last packet used a key other than the local primary key, and that key.
     others: BTreeMap<PeerId, KeyId>,
-    /// The last packet whose key is not accepted.
+    /// The last packet with an unknown key.
     refused: Option<Refused>,
-    /// The last packet of another cluster.
+    /// The last packet from another cluster.
     foreign: Option<Refused>,
-    /// The last packet in a wire version that can't be read.
+    /// The last packet with an unsupported wire version.
     other_version: Option<Refused>,
 }
 
-/// A packet of which nothing but the header was read.
+/// A packet that was rejected on its header alone.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refused {
     pub(super) at: Instant,
     pub(super) from: SocketAddr,
     pub(super) key: Option<KeyId>,
-    /// It came from a seed, which is meant to be of this mesh: that says more than what others send.
+    /// Whether it came from a seed. Seeds are expected to belong to this mesh, so their packets
+    /// take precedence in diagnostics.
     pub(super) by_seed: bool,
 }
 
@@ -108,7 +110,7 @@ impl PeerKeys {
 }
 
 impl Node {
-    /// A peer tells which keys it has. Only those of live members are written down.
+    /// Handles a key announcement. Only those of live members are stored.
     pub(super) fn on_keys(
         &mut self,
         from: &PacketSource,
@@ -118,14 +120,14 @@ impl Node {
         if self.spread.addr_of(from.origin.peer).is_some() {
             self.peer_keys.peers.insert(from.origin.peer, ids);
         }
-        // An answer is at most 16 bytes longer than what asked for it: the address is proven.
+        // The response is up to 16 bytes longer than the request, so the address must be verified.
         if wanted && from.standing == Standing::Proven {
             self.tell_keys(from.addr, false);
         }
         Ok(())
     }
 
-    /// Tells a peer which keys this one has, and perhaps asks for its own.
+    /// Announces the local keys to a peer, and requests its keys if `wanted` is set.
     fn tell_keys(&mut self, to: SocketAddr, wanted: bool) {
         if let Some(ring) = self.gate.ring() {
             self.control.keys(to, &Keys { wanted, ids: ring.ids().collect() });
@@ -140,7 +142,8 @@ impl Node {
         }
     }
 
-    /// A peer speaks. If it used another key than this one does, it may accept no other.
+    /// Records which key a peer's packet used. If it is not the local primary key, it may be the
+    /// only key that the peer accepts.
     pub(super) fn note_key(&mut self, peer: PeerId, header: &Header) {
         let others = &mut self.peer_keys.others;
         if header.key_id != self.gate.method(None).1
@@ -153,8 +156,8 @@ impl Node {
         }
     }
 
-    /// Live peers that have not announced keys for which `is_safe` holds, by name. Each is asked again for
-    /// its keys, by a packet that it can open.
+    /// Returns the names of the live peers whose announced keys do not satisfy `is_safe`, and
+    /// queries each again with a key that it can decrypt.
     fn unconfirmed(&mut self, is_safe: impl Fn(&[KeyId]) -> bool) -> Vec<PeerName> {
         let live = self.spread.members().iter();
         let unconfirmed: Vec<PeerId> = live

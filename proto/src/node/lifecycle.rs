@@ -18,35 +18,41 @@ use crate::id::PeerId;
 use crate::limits::{DIRECT_RECEIVERS_MAX, INTRODUCTION_PATIENCE};
 use crate::time::{Instant, Now};
 
-/// How long a joiner looks for an established member before it takes the word of another joiner.
+/// How long a joining peer waits for an established member before it accepts heads from another
+/// joining peer.
 const JOIN_PATIENCE: Duration = Duration::from_secs(1);
-/// How often a joiner asks for heads.
+/// Interval between a joining peer's requests for heads.
 const JOIN_RETRY: Duration = Duration::from_millis(200);
-/// How often who has not confirmed is asked again: members may hear of the joiner after it.
+/// Interval between announcements to members that have not acknowledged. A member may not yet know
+/// of the joining peer when the first one arrives.
 const INTRODUCTION_RETRY: Duration = Duration::from_millis(100);
-/// How long leaving waits for a peer to confirm the head: with the goodbyes that follow, leaving
-/// takes two seconds at most.
+/// How long a leaving peer waits for an acknowledgement of its head. Chosen so that leaving takes
+/// at most two seconds, including the notifications that follow.
 const LEAVE_PATIENCE: Duration = Duration::from_millis(1_650);
 
-/// What a node is about. The states follow one another; but it may leave from any of them, and
-/// introduces itself once more when its boot or name changes.
+/// The lifecycle state of a node.
+///
+/// The states are entered in order, except that a node can leave from any state, and announces its
+/// stream again when its generation or name changes.
 #[derive(Debug)]
 pub(super) enum Life {
-    /// It looks for a member that tells it all heads. Publishers wait until `held_until`, if there is
-    /// a member to introduce the stream to.
+    /// Requesting all heads from a member. Once there is a member to announce the stream to,
+    /// publishing is blocked until `blocked_until`.
     Joining { joining: Joining, held_until: Option<Instant> },
-    /// It knows all heads, and `waiting` are to confirm that they know its stream. Publishers wait.
+    /// Waiting for the members in `waiting` to acknowledge the local stream. Publishing is blocked.
     Introducing { until: Instant, retry_at: Instant, waiting: BTreeSet<PeerId> },
-    /// It is a member like others.
+    /// Operating normally.
     Running,
-    /// Another peer is to confirm its last record. If it has not joined, it goes on joining: its own
-    /// confirmations count only afterwards, and others that leave at the same time wait for them.
+    /// Waiting for a peer to acknowledge the last record.
+    ///
+    /// An unfinished join continues, because this peer's acknowledgements count only after it has
+    /// joined, and peers that leave at the same time wait for them.
     Leaving { until: Instant, joining: Option<Joining> },
-    /// It has said goodbye.
+    /// The node has announced its departure.
     Left,
 }
 
-/// How far joining has come.
+/// The progress of joining.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joining {
     /// When a live member was first seen.
@@ -59,7 +65,7 @@ impl Life {
         Self::Joining { joining: Joining { since: None, retry_at: now }, held_until: None }
     }
 
-    /// Whether records are to wait.
+    /// Returns `true` if publishing is blocked in this state.
     pub(super) const fn holds_publishers(&self) -> bool {
         match self {
             Self::Joining { held_until, .. } => held_until.is_some(),
@@ -80,7 +86,7 @@ impl Life {
         }
     }
 
-    /// When it has something to do next. A peer that is alone has nobody to ask for heads.
+    /// Returns the next deadline. Without members, no request for heads is scheduled.
     pub(super) fn poll_timeout(&self, is_alone: bool) -> Option<Instant> {
         let ask = |joining: &Joining| (!is_alone).then_some(joining.retry_at);
         let due = match self {
@@ -94,8 +100,8 @@ impl Life {
 }
 
 impl Node {
-    /// A joiner sees a live member. Publishers are held back from the first one on, unless there is
-    /// something in the stream already.
+    /// Handles the discovery of a live member while joining. The first one blocks publishing,
+    /// unless the local stream already has records.
     pub(super) fn meet_member(&mut self, now: Now) {
         let is_new = self.streams.own_head().head.0 == 0 && !self.spread.is_gathering();
         if let Some(joining) = self.life.joining()
@@ -108,8 +114,10 @@ impl Node {
         }
     }
 
-    /// All heads of a member were heard. Another joiner's word counts only when nobody else was
-    /// found for a while: it may know less than the mesh.
+    /// Completes joining after receiving all of a member's heads.
+    ///
+    /// Heads from another joining peer may be incomplete, so they are accepted only after
+    /// [`JOIN_TIMEOUT`].
     pub(super) fn finish_joining(&mut self, now: Now, from_joiner: bool) {
         let Some(joining) = self.life.joining() else { return };
         let is_patient = joining.since.is_none_or(|since| now.at < since + JOIN_PATIENCE);
@@ -129,7 +137,7 @@ impl Node {
         }
     }
 
-    /// The live members have to confirm that they know the own stream.
+    /// Starts announcing the local stream to the live members.
     fn introduce(&mut self, now: Now, until: Instant) {
         let mut live = self.spread.members().to_vec();
         while live.len() > DIRECT_RECEIVERS_MAX {
@@ -139,14 +147,15 @@ impl Node {
         self.life = Life::Introducing { until, retry_at: now.at, waiting };
     }
 
-    /// The own stream is another one from now on. A joiner introduces it when it has joined.
+    /// Announces a new local stream after a change of identity. A joining peer does so once it has
+    /// joined.
     pub(super) fn introduce_again(&mut self, now: Now) {
         if matches!(self.life, Life::Introducing { .. } | Life::Running) {
             self.introduce(now, now.at + INTRODUCTION_PATIENCE);
         }
     }
 
-    /// A member confirms that it knows the own stream.
+    /// Records that a member has acknowledged the local stream.
     pub(super) fn introduced(&mut self, to: PeerId) {
         if let Life::Introducing { waiting, .. } = &mut self.life {
             waiting.remove(&to);
@@ -167,8 +176,8 @@ impl Node {
         self.drive(now);
     }
 
-    /// Asks a member for its heads, or those that don't know the own stream to confirm it, as it falls
-    /// due. Publishers are held back no longer than they may be.
+    /// Sends the requests for heads and the stream announcements that are due, and unblocks
+    /// publishing at its deadline.
     pub(super) fn drive_life(&mut self, now: Now) {
         let live = self.spread.members();
         if let Some(joining) = self.life.joining()
@@ -201,7 +210,8 @@ impl Node {
         }
     }
 
-    /// Ends leaving when somebody has what was issued, or nobody can be waited for.
+    /// Completes leaving once a peer has acknowledged all records, no member is live, or the
+    /// deadline has passed.
     pub(super) fn finish_leaving(&mut self, now: Now) {
         let Life::Leaving { until, .. } = self.life else { return };
         let is_whole = self.former_confirmed();
@@ -218,7 +228,7 @@ impl Node {
         self.say_farewell();
         self.membership.leave(now.at);
         self.drain_members(now);
-        // Nobody could confirm anything to a peer that was alone and issued nothing.
+        // A peer that was alone and issued nothing received no acknowledgement.
         let confirmed = confirmed && !(is_alone && self.stats.records_issued == 0);
         self.outputs.push(Output::Left(confirmed));
     }

@@ -7,7 +7,7 @@ use crate::member::{Identity, MemberEvent};
 use crate::time::Now;
 
 impl Node {
-    /// Moves what the membership wants sent and said, and follows its changes.
+    /// Queues the membership's outgoing messages and handles its events.
     pub(super) fn drain_members(&mut self, now: Now) {
         while let Some(transmit) = self.membership.poll_transmit() {
             self.control.member(self.routes.direct(transmit));
@@ -29,7 +29,8 @@ impl Node {
                 self.repair.forget_peer(identity.peer());
                 self.peer_keys.forget(identity.peer());
                 if matches!(event, MemberEvent::Down(_)) {
-                    // The way to it stays known: it may be across a split, and has to hear of it.
+                    // Keep the route: the peer may be partitioned, and must still learn that it was
+                    // declared down.
                     self.repair.endings.lost(identity.peer(), now.at);
                 } else {
                     self.routes.forget(identity.peer());
@@ -40,7 +41,7 @@ impl Node {
             MemberEvent::Renamed { old, new } => {
                 let is_restart = old.boot != new.boot;
                 if is_restart {
-                    // Its cache went with the old life.
+                    // Its cache was lost in the restart.
                     self.repair.endings.found(new.peer());
                 }
                 if self.spread.addr_of(new.peer()).is_some() {
@@ -57,9 +58,11 @@ impl Node {
         }
     }
 
-    /// A member is live: serve it, and compare heads with it at once, so that a healed split or a
-    /// restart is repaired without waiting for chance. In a large mesh chance is quick enough, and
-    /// asking everyone at once would be too much.
+    /// Adds a live member as a receiver and compares heads with it, so that repair starts
+    /// immediately after a healed partition or a restart.
+    ///
+    /// A large mesh relies on periodic anti-entropy instead, which is fast enough there and avoids
+    /// querying every member at once.
     fn on_member_up(&mut self, identity: &Identity, now: Now) {
         self.streams.reopen(identity.origin(), now.at);
         self.count_member(identity.origin(), now);

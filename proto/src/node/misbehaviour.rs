@@ -14,32 +14,33 @@ use crate::id::{Origin, PeerId, Seq};
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
 
-/// Pulls answered: some of 128 KiB fill any line, and many small ones cost a core less than this.
+/// Rate limits for pulls. A few 128 KiB responses saturate any link, and small ones at this rate
+/// need less than one core.
 const PULLS_EACH: Rate = Rate { burst: 4_096, per_second: 4_096 };
 const PULLS_ALL: Rate = Rate { burst: 16_384, per_second: 16_384 };
-/// Answers with heads of many streams, to joiners and to digests: up to 500 packets each. A peer
-/// asks one other a few times a second at most.
+/// Rate limits for head lists sent to joining peers and in response to digests, which take up to
+/// 500 packets each. A healthy peer requests a few per second at most.
 const HEADS_EACH: Rate = Rate { burst: 64, per_second: 32 };
 const HEADS_ALL: Rate = Rate { burst: 2_048, per_second: 1_024 };
-/// Streams of peers that are no members, first heard of after joining: those of the long dead.
+/// Rate limits for streams of non-members discovered after joining, whose origins are long dead.
 const UNKNOWN_EACH: Rate = Rate { burst: 1_024, per_second: 64 };
 const UNKNOWN_ALL: Rate = Rate { burst: 4_096, per_second: 256 };
 
-/// No peer issues more in a microsecond, by a factor of five at least.
+/// Upper bound on a peer's publish rate, with a margin of at least five times.
 const RECORDS_PER_MICRO_MAX: u64 = 16;
-/// So many are believed beyond that and beyond what is known: a day's, for peers whose calendars
-/// are wrong. No working peer may ever be refused for its clock.
+/// Records accepted beyond the rate bound and the known head: a day's worth, for peers with wrong
+/// wall clocks. A healthy peer must never be rejected because of its clock.
 const RECORDS_AT_ONCE: u64 = 1 << 40;
 
-/// Whether a stream, of which `known` is the greatest number known, can have a record of this
-/// number: boots are calendar microseconds, so its age is known.
+/// Returns `true` if a stream with head `known` could have reached `seq`. A generation is a
+/// wall-clock time in microseconds, which gives the stream's age.
 fn is_plausible(origin: Origin, number: Seq, known: Seq, now: Now) -> bool {
     let micros = now.wall.as_micros().saturating_sub(origin.boot.0);
     let by_age = micros.saturating_mul(RECORDS_PER_MICRO_MAX);
     number.0 <= by_age.saturating_add(known.0).saturating_add(RECORDS_AT_ONCE)
 }
 
-/// How often peers may ask for what costs something.
+/// Rate limits for expensive requests, per address and in total.
 #[derive(Debug)]
 pub(super) struct RateLimits {
     pulls: Buckets,
@@ -56,25 +57,23 @@ impl RateLimits {
         }
     }
 
-    /// # Errors
-    /// [`DropReason::Throttled`] when this address, or all together, pull too often.
+    /// Admits a pull, or returns [`DropReason::Throttled`].
     pub(super) fn pull(&mut self, now: Instant, from: SocketAddr) -> Result<(), DropReason> {
         if self.pulls.take_for(now, from) { Ok(()) } else { Err(DropReason::Throttled) }
     }
 
-    /// # Errors
-    /// [`DropReason::Throttled`] when this address, or all together, ask for heads too often.
+    /// Admits a request for heads, or returns [`DropReason::Throttled`].
     pub(super) fn heads(&mut self, now: Instant, from: SocketAddr) -> Result<(), DropReason> {
         if self.heads.take_for(now, from) { Ok(()) } else { Err(DropReason::Throttled) }
     }
 }
 
-/// What members may ask for, and who is believed about others.
+/// The rate limits and quarantine state of members.
 #[derive(Debug)]
 pub(super) struct Trust {
     pub(super) limits: RateLimits,
     quarantine: Quarantine,
-    /// Who is far ahead by its calendar, kept as violations are.
+    /// Members whose wall clocks are far ahead, tracked in the same way as violations.
     clocks_ahead: Quarantine,
 }
 
@@ -84,14 +83,14 @@ impl Trust {
         Self { limits: RateLimits::new(rng), quarantine, clocks_ahead }
     }
 
-    /// Whether what a peer says of others counts.
+    /// Returns `true` if the peer's claims about other peers are accepted.
     pub(super) fn is_trusted(&self, now: Instant, peer: PeerId) -> bool {
         !self.quarantine.is_quarantined(now, peer)
     }
 }
 
-/// Violations that a working peer does not commit, whatever the network does to its packets: a sealed
-/// packet arrives as it was sent.
+/// Returns `true` for errors that a healthy peer never causes. The network cannot cause them
+/// either, because authenticated packets arrive unmodified.
 const fn is_violation(reason: DropReason) -> bool {
     matches!(
         reason,
@@ -108,8 +107,8 @@ impl Node {
         self.trust.quarantine.quarantined(now.at)
     }
 
-    /// Takes note of a packet that was refused after it had been opened. Without keys the name on
-    /// a packet proves nothing, so nothing is recorded.
+    /// Records a packet that was rejected after decryption. Does nothing in an unencrypted mesh,
+    /// where the sender's name can be forged.
     pub(super) fn record_violation(&mut self, now: Now, from: &PacketSource, reason: DropReason) {
         if is_violation(reason) && self.gate.ring().is_some() {
             self.trust.quarantine.record_violation(now.at, from.origin.peer);
@@ -121,9 +120,11 @@ impl Node {
         self.trust.clocks_ahead.quarantined(now.at)
     }
 
-    /// Takes note of a stamp from the future, from its own origin. One of two calendars is wrong,
-    /// and it may be ours: a peer whose own is behind would otherwise believe nobody about
-    /// anybody, and miss what only others can still tell it of the dead.
+    /// Counts a timestamp from the future, and attributes it to the sender if that is its origin.
+    ///
+    /// This is not a violation, because the local clock may be the wrong one. A peer with a slow
+    /// clock would otherwise quarantine every member, and miss the records of dead origins that
+    /// only they can supply.
     pub(super) fn note_clock(&mut self, now: Now, from: &PacketSource, origin: Origin) {
         self.stats.stamps_ahead += 1;
         if from.origin == origin {
@@ -131,10 +132,7 @@ impl Node {
         }
     }
 
-    /// Whether the sender may tell that this stream has a record of this number.
-    ///
-    /// # Errors
-    /// [`DropReason::Implausible`], [`DropReason::Quarantined`] or [`DropReason::Throttled`].
+    /// Validates the sender's claim that `origin` has a record numbered `seq`.
     pub(super) fn check_claim(
         &mut self,
         now: Now,
@@ -161,8 +159,8 @@ impl Node {
         Ok(())
     }
 
-    /// Whether what this peer says of a stream counts: not when it is another's, and it is in
-    /// quarantine.
+    /// Returns `true` if the sender's claims about `origin` are accepted. A quarantined peer is
+    /// trusted only about its own stream.
     pub(super) fn trusts_about(&mut self, now: Now, from: &PacketSource, origin: Origin) -> bool {
         let trusted = origin == from.origin || self.trust.is_trusted(now.at, from.origin.peer);
         if !trusted {

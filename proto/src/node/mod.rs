@@ -80,9 +80,10 @@ use self::transmit::Sending;
 pub use self::keys::KeyRefusal;
 pub use crate::spread::Destination;
 
-/// Members up to which each is looked at, every so many packets: what is wrong between them stays wrong,
-/// and to look each time took a quarter of a simulated run.
+/// Maximum mesh size at which the cheap checks include per-member state.
 const MEMBERS_CHECKED: usize = 16;
+/// Packets between per-member checks. Inconsistencies persist until found, and checking on every
+/// step took a quarter of a simulation's run time.
 const CHECKED_EVERY: u64 = 16;
 
 /// The protocol state of one peer, without sockets, threads or caches.
@@ -105,18 +106,18 @@ pub struct Node {
     pulls: PullServer,
     sending: Sending,
     reassembly: Reassembly,
-    /// Where packets are opened; kept for its memory.
+    /// A reusable buffer for decrypted packets.
     scratch: BodyBuffer,
     outputs: Outputs,
     stats: NodeStats,
     rng: Rng,
-    /// When everything due was last run.
+    /// When [`Node::drive`] last ran.
     driven_at: Instant,
-    /// Datagrams were taken, and nothing was run since that may have become due by them.
+    /// Whether input has arrived since [`Node::drive`] last ran.
     undriven: bool,
 }
 
-/// Who sent a packet, and how it came.
+/// The sender of a packet, and how the packet arrived.
 #[derive(Clone, Copy)]
 struct PacketSource {
     origin: Origin,
@@ -248,11 +249,11 @@ impl Node {
         if !self.spread.push(records) {
             self.close_batch(now);
             let added = self.spread.push(records);
-            debug_assert!(added, "the first of a batch always fits");
+            debug_assert!(added, "the first record of a batch must fit");
         }
     }
 
-    /// Numbers what was gathered and hands it to its carriers.
+    /// Assigns sequence numbers to the current batch, logs it and queues it for delivery.
     fn close_batch(&mut self, now: Now) {
         if !self.spread.is_gathering() {
             return;
@@ -477,14 +478,18 @@ impl Node {
         self.control.check_invariants();
         self.pulls.check_invariants();
         let head: Seq = self.streams.own_head().head;
-        assert_eq!(head.0, self.streams.marks(self.streams.own()).0.0, "own records are applied");
+        assert_eq!(
+            head.0,
+            self.streams.marks(self.streams.own()).0.0,
+            "local records must be applied"
+        );
     }
 
     fn refuse(&mut self, reason: DropReason) {
         self.stats.drops[reason as usize] += 1;
     }
 
-    /// Runs everything that is due, and what follows from it.
+    /// Runs all work that is due, and queues the resulting packets and outputs.
     fn drive(&mut self, now: Now) {
         self.undriven = false;
         self.drain_members(now);

@@ -29,7 +29,8 @@ impl Node {
         self.spread.path_faults()
     }
 
-    /// A peer asks for what takes more than the least packet, and may have been sent it in vain.
+    /// Probes the path to a peer that pulled more than a minimum-size packet holds, because the
+    /// original packet may have been too large.
     pub(super) fn doubt_path(&mut self, peer: PeerId, now: Now) {
         #[cfg(feature = "planted")]
         if self.config.planted.paths_trusted {

@@ -9,18 +9,18 @@ use crate::repair::FlushPart;
 use crate::shards::Touched;
 use crate::time::{Instant, Now};
 
-/// In the order in which it is to be done.
+/// The outputs that are waiting for the driver, in processing order.
 #[derive(Debug, Default)]
 pub(super) struct Outputs {
     waiting: VecDeque<Output>,
     bytes: usize,
-    /// Something was among them that the caches don't reflect yet.
+    /// Whether the caches may not yet reflect an emitted record or flush.
     unapplied: bool,
-    /// When everything was last flushed, by reason.
+    /// When the last full flush happened, by reason.
     flushed_at: [Option<Instant>; FlushReason::LABELS.len()],
 }
 
-/// Bytes that an output keeps in memory, where that can be much.
+/// Returns the size of an output's variable-length payload, in bytes.
 fn bytes_of(output: &Output) -> usize {
     match output {
         Output::Apply(arrival) | Output::Issued(arrival) => arrival.body.bytes(),
@@ -47,14 +47,14 @@ impl Outputs {
         output
     }
 
-    /// Whether the driver keeps up, so that there is room for any batch. What finds none is asked for
-    /// later.
+    /// Returns `true` if a batch of any size can be queued. Batches rejected while the driver is
+    /// behind are pulled later.
     pub(super) fn has_room(&self) -> bool {
         self.waiting.len() < OUTPUTS_MAX && self.bytes + BATCH_BYTES_MAX <= OUTPUT_BYTES_MAX
     }
 
-    /// Whether the caches reflect all that was put here: the driver came back for more, and there was
-    /// nothing.
+    /// Returns `true` if the caches reflect every output. This is known once the driver has polled
+    /// an empty queue.
     pub(super) const fn are_applied(&self) -> bool {
         !self.unapplied
     }
@@ -79,8 +79,10 @@ impl Node {
         self.flush(Flush { reason, now: whole.clone(), whole, ends: true });
     }
 
-    /// Flushes everything for streams that were forgotten elsewhere. One flush does for all that is found
-    /// out together: nothing is forgotten that was issued less than [`ENDED_AFTER`] ago.
+    /// Flushes everything because other peers have forgotten streams.
+    ///
+    /// One flush covers all discoveries within [`ENDED_AFTER`], because a stream with newer records
+    /// cannot have been forgotten.
     pub(super) fn flush_for_forgotten(&mut self, reason: FlushReason, now: Now) {
         let last = self.outputs.flushed_at[reason.slot()];
         if last.is_none_or(|at| now.at >= at + ENDED_AFTER) {
@@ -88,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Flushes what lost ranges touched, as it falls due, and gives them up at the end.
+    /// Emits the flush parts that are due, and abandons each lost range after its last part.
     pub(super) fn flush_lost(&mut self, now: Now) {
         while let Some(part) = self.repair.next_flush(now.at, &mut self.rng) {
             let FlushPart { range, now: part, whole, ends } = part;
@@ -112,7 +114,7 @@ mod tests {
     use crate::wire::batch::BatchBuilder;
     use crate::wire::record::Record;
 
-    /// A batch with one key of so many bytes, as it waits to be applied.
+    /// Returns an output that applies one key of the given length.
     fn arrival(bytes: usize) -> Output {
         let (users, key) = (Namespace::new("users").unwrap(), vec![7; bytes]);
         let mut builder = BatchBuilder::default();
@@ -123,7 +125,7 @@ mod tests {
         Output::Apply(Arrival { origin, first, count, base, body: batch.open().unwrap() })
     }
 
-    /// How many outputs like this there is room for.
+    /// Fills the queue with copies of `output`, and returns how many fit.
     fn fill(outputs: &mut Outputs, output: &Output) -> usize {
         let before = outputs.len();
         while outputs.has_room() {
@@ -138,9 +140,9 @@ mod tests {
         assert_eq!(fill(&mut outputs, &arrival(8)), OUTPUTS_MAX);
         let mut outputs = Outputs::default();
         let large = fill(&mut outputs, &arrival(KEY_BYTES_MAX));
-        assert!((1_000..1_024).contains(&large), "{large} of 64 KiB");
+        assert!((1_000..1_024).contains(&large), "{large} outputs of 64 KiB");
         assert!(outputs.bytes <= OUTPUT_BYTES_MAX);
-        assert!(outputs.pop().is_some() && outputs.has_room(), "one gives way to one");
+        assert!(outputs.pop().is_some() && outputs.has_room(), "popping one output frees one slot");
         while outputs.pop().is_some() {}
         assert_eq!(outputs.bytes, 0);
     }

@@ -20,17 +20,18 @@ use crate::stream::Streams;
 use crate::time::{Instant, Now};
 use crate::wire::section::{Pull, Pulled, SECTION_HEADER_BYTES, StreamRange, Summary};
 
-/// The end of an answer: two full lists of ranges, and the fixed part of a summary before them.
+/// Maximum size of the end of a response: two full range lists, and the fixed part of the summary
+/// before them.
 pub(super) const PULLED_BYTES_MAX: usize =
     8 + 2 * PULLED_RANGES_MAX * 32 + SECTION_HEADER_BYTES + 40;
 
-/// A part of an answer.
+/// One element of a pull response.
 #[derive(Debug)]
 pub(super) enum PullReply {
-    /// A batch of a range.
+    /// A requested batch.
     Batch(Job),
-    /// What ends the answer, with what the first of the ranges that are gone had touched, and the bytes
-    /// of its packet at most.
+    /// The end of the response, with a summary of the first evicted range and the maximum packet
+    /// size.
     End(SocketAddr, Pulled, Option<Summary>, usize),
 }
 
@@ -42,7 +43,7 @@ impl PullReply {
         }
     }
 
-    /// Bytes that the packet it goes in may have.
+    /// Returns the maximum size of the packet that carries this element.
     pub(super) const fn packet_bytes(&self) -> usize {
         match self {
             Self::Batch(job) => job.packet_bytes,
@@ -54,7 +55,7 @@ impl PullReply {
         matches!(self, Self::Batch(_)) as u64
     }
 
-    /// Appends it to a packet of `own`.
+    /// Appends this element to a packet sent by `own`.
     pub(super) fn put(&self, own: Origin, buf: &mut Vec<u8>) {
         match self {
             Self::Batch(job) => job.put(own, buf),
@@ -68,7 +69,7 @@ impl PullReply {
     }
 }
 
-/// Answers that wait to be sent, and what was asked for lately.
+/// The queued pull responses, and the state that suppresses duplicates.
 #[derive(Debug, Default)]
 pub(super) struct PullServer {
     replies: VecDeque<PullReply>,
@@ -76,11 +77,10 @@ pub(super) struct PullServer {
 }
 
 impl PullServer {
-    /// Queues the answer to a pull of `peer`, which goes to `to`. Returns how many bytes it takes, more or
-    /// less.
+    /// Queues the response to a pull from `peer` at `to`, and returns its approximate size in
+    /// bytes.
     ///
-    /// # Errors
-    /// [`DropReason::Busy`] when too many answers wait. The asker repeats its pull.
+    /// Returns [`DropReason::Busy`] if too many responses are queued. The requester retries.
     fn answer(
         &mut self,
         now: Instant,
@@ -96,7 +96,7 @@ impl PullServer {
         let carried = spread.packet_bytes_to(peer);
         let packet_bytes = if pull.small { PACKET_BYTES_LEAST } else { carried };
         let mut answer_bytes = PULLED_BYTES_MAX;
-        // Whatever the asker says it takes: one pull never makes more than this leave.
+        // Cap the requester's budget, which bounds the traffic that one pull can cause.
         let mut budget = (pull.budget as usize).min(PULL_BYTES_MAX);
         let before = self.replies.len();
         let (mut gone, mut absent) = (Vec::new(), Vec::new());
@@ -127,7 +127,8 @@ impl PullServer {
                 let job = Job { origin, batch, to, interval, packet_bytes };
                 self.replies.push_back(PullReply::Batch(job));
             }
-            // What lies beyond the budget is asked for again: neither gone nor absent.
+            // Records beyond the budget are neither gone nor absent. The requester pulls them
+            // again.
             let applied = streams.applied_within(range.origin, range.lo, range.hi);
             for (lo, hi) in have.gaps(range.lo.0, up_to) {
                 for (from, to) in applied.iter() {
@@ -139,7 +140,7 @@ impl PullServer {
             }
         }
         let summary = sum_up(streams, pull.nonce, packet_bytes, &mut gone);
-        // What is cut off is asked for again.
+        // Truncated ranges are pulled again.
         gone.truncate(PULLED_RANGES_MAX);
         absent.truncate(PULLED_RANGES_MAX);
         let end = Pulled { nonce: pull.nonce, gone, absent };
@@ -161,8 +162,8 @@ impl PullServer {
     }
 }
 
-/// What the first of these ranges touched. It is cut where the summaries that are left begin or end, so
-/// that what is said of it holds for all of it.
+/// Returns the summary of the first range in `gone`. Splits that range where summary coverage
+/// starts or ends, so that the result holds for all of it.
 fn sum_up(
     streams: &Streams,
     nonce: u64,
@@ -182,7 +183,7 @@ fn sum_up(
     Summary::fitting(nonce, first, touched?, most)
 }
 
-/// Adds `lo..=hi` of the range's stream, unless it is empty.
+/// Appends `lo..=hi` of the range's stream, unless it is empty or the list is full.
 fn push_part(parts: &mut Vec<StreamRange>, range: StreamRange, lo: u64, hi: u64) {
     if lo <= hi && parts.len() < PULL_RANGES_MAX {
         parts.push(StreamRange { lo: Seq(lo), hi: Seq(hi), ..range });
@@ -190,7 +191,7 @@ fn push_part(parts: &mut Vec<StreamRange>, range: StreamRange, lo: u64, hi: u64)
 }
 
 impl Node {
-    /// A peer asks for records.
+    /// Handles a pull request.
     pub(super) fn on_pull(
         &mut self,
         now: Now,
@@ -204,7 +205,8 @@ impl Node {
         }
         #[cfg(feature = "planted")]
         let pull = Pull { small: pull.small && !self.config.planted.paths_trusted, ..pull };
-        // The log may still have what was forgotten; that it is over is said beside the answer.
+        // The log may still hold a forgotten stream, so serve it and also report that it is
+        // forgotten.
         let is_forgotten = |range: &&StreamRange| {
             self.streams.forgotten(range.origin).is_some_and(|number| range.hi <= number)
         };

@@ -11,14 +11,15 @@ use crate::limits::REASSEMBLY_BYTES_MAX;
 use crate::range_set::RangeSet;
 use crate::wire::section::{BatchHead, Part};
 
-/// What a batch costs beside its bytes, so that many small ones are bounded too.
+/// Bytes charged per incomplete batch in addition to its contents, which also bounds the number of
+/// small ones.
 const PARTIAL_COST: usize = 512;
 
 #[derive(Debug)]
 struct Partial {
     head: BatchHead,
     bytes: Vec<u8>,
-    /// Which of the bytes have arrived, counted from 1.
+    /// The byte positions received so far, counted from 1.
     arrived: RangeSet,
 }
 
@@ -28,7 +29,7 @@ impl Partial {
     }
 }
 
-/// Batches of which some pieces have arrived.
+/// The batches of which only some fragments have arrived.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly {
     partials: BTreeMap<(Origin, Seq), Partial>,
@@ -38,10 +39,9 @@ pub(super) struct Reassembly {
 }
 
 impl Reassembly {
-    /// Takes a piece that lies within its batch. Returns the batch's bytes when nothing is missing.
+    /// Adds a fragment, and returns the batch's bytes once it is complete.
     ///
-    /// # Errors
-    /// [`DropReason::BadSection`] when the piece is not within the batch.
+    /// Returns [`DropReason::BadSection`] if the fragment is empty or lies outside the batch.
     pub(super) fn add(
         &mut self,
         head: BatchHead,
@@ -76,7 +76,8 @@ impl Reassembly {
         Ok(self.forget(key).map(|partial| partial.bytes))
     }
 
-    /// Whether the last piece cost an unfinished batch its place. It is pulled again.
+    /// Returns `true` if an incomplete batch was evicted since the last call. Such a batch is
+    /// pulled again.
     pub(super) fn evicted(&mut self) -> bool {
         std::mem::take(&mut self.evicted)
     }
@@ -89,9 +90,17 @@ impl Reassembly {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert!(self.cost <= REASSEMBLY_BYTES_MAX, "too much under reassembly");
-        assert_eq!(self.cost, self.partials.values().map(Partial::cost).sum(), "cost out of step");
-        assert_eq!(self.partials.len(), self.order.len(), "each has one place in the order");
+        assert!(self.cost <= REASSEMBLY_BYTES_MAX, "reassembly exceeds its size limit");
+        assert_eq!(
+            self.cost,
+            self.partials.values().map(Partial::cost).sum(),
+            "byte count out of sync"
+        );
+        assert_eq!(
+            self.partials.len(),
+            self.order.len(),
+            "each batch must have one entry in the order"
+        );
     }
 }
 

@@ -26,13 +26,14 @@ use crate::wire::section::{
     Summary, WholeBatch,
 };
 
-/// A multicast confirmation is believed for this many hello periods, so that two lost ones do not
-/// end it.
+/// Number of hello periods for which a multicast confirmation is valid, so that it survives two
+/// lost ones.
 const HEARD_PERIODS: u32 = 3;
 
-/// Whether the sender of this is told something small in return. It is heard all the same where its
-/// address is not proven, but nothing goes there except a challenge: with its headers, and the heads
-/// that go along, a small answer is larger than what asked for it.
+/// Returns `true` if the section requests a small response.
+///
+/// Such a section is processed even from an unverified address, but only a challenge is sent back.
+/// With its headers and piggybacked heads, even a small response is larger than the request.
 const fn wants_word(section: &Section<'_>) -> bool {
     match section.kind {
         Kind::Probe | Kind::Hello => true,
@@ -189,7 +190,8 @@ impl Node {
             }
             Kind::Directory => Err(DropReason::BadSection),
             Kind::Holding => self.on_holding(from, section),
-            // Recordings of what another receiver was told say nothing of this one.
+            // From an unverified address, these may be replays of packets meant for another
+            // receiver.
             Kind::Heard | Kind::Probe | Kind::Probed if from.standing != Standing::Proven => Ok(()),
             Kind::Heard => {
                 let period = self.membership.multicast_period();
@@ -202,7 +204,7 @@ impl Node {
                 Ok(())
             }
             Kind::Keys => self.on_keys(&from, section),
-            // Answered before.
+            // Already handled by `authorize`.
             Kind::Challenge | Kind::Response => Ok(()),
             Kind::FreshnessQuery => self.on_freshness_query(from, section),
             Kind::FreshnessReply => self.on_freshness_reply(now, from, section),
@@ -258,7 +260,7 @@ impl Node {
         let last = head.last();
         self.check_claim(now, &from, head.origin, last)?;
         if !self.outputs.has_room() {
-            // Known to exist, and missing: it is pulled when there is room.
+            // Record the head, so that the batch is pulled once the driver catches up.
             let head = Head { origin: head.origin, head: last, floor: Seq(1) };
             self.hear(now, from.origin.peer, head)?;
             return Err(DropReason::Backlog);
@@ -283,7 +285,7 @@ impl Node {
         } else {
             self.repair.gap_closed(origin, now.at);
         }
-        // Only the origin's present life listens for confirmations.
+        // Only the origin's current generation needs acknowledgements.
         if from.origin == origin || self.spread.addr_of(origin.peer).is_some() {
             let members = self.spread.members().len();
             self.spread.acks.received(origin, batch.wire.len(), members, now.at);
@@ -298,7 +300,7 @@ impl Node {
         Ok(())
     }
 
-    /// A stream reaches up to a head at some peer: what is missing of it here is sought.
+    /// Records a head that a peer reported, and schedules a pull if records are missing.
     pub(super) fn hear(&mut self, now: Now, from: PeerId, head: Head) -> Result<(), DropReason> {
         if self.streams.hear(head, from, now.at)? {
             self.seek(now, from, head.origin);
@@ -344,13 +346,13 @@ impl Node {
             if is_present && self.spread.addr_of(named.peer).is_some() {
                 self.spread.acks.wanted(named, now.at);
             } else if from.standing == Standing::Proven {
-                // A joiner that the news has not reached us of yet, or a stream of an earlier life.
+                // A joining peer that is not a member yet, or the stream of a previous generation.
                 self.spread.acks.asked(from.addr, named);
             }
         }
         if flags & Heads::WANTED != 0 {
             self.trust.limits.heads(now.at, from.addr)?;
-            // From now on nobody who relies on us can overlook the joiner.
+            // From now on, no peer that relies on this one's proofs can overlook the joining peer.
             self.horizon.learn(from.origin, now.at);
             let also = if self.streams.joined() { 0 } else { Heads::FROM_JOINER };
             self.control.all_heads(from.addr, &self.streams, also);
@@ -364,7 +366,7 @@ impl Node {
     fn on_pulled(&mut self, now: Now, from: PacketSource, mut answer: Pulled) {
         answer.gone.retain(|range| self.trusts_about(now, &from, range.origin));
         answer.absent.retain(|range| self.trusts_about(now, &from, range.origin));
-        // A peer that is not believed about others is no witness: to wait for its word would be for ever.
+        // A quarantined peer cannot be a witness for other streams. Waiting for it would never end.
         let of = answer.gone.iter().chain(&answer.absent).next().map(|range| range.origin.peer);
         let trust = &self.trust;
         let counts = |peer: &PeerId| of == Some(*peer) || trust.is_trusted(now.at, *peer);
@@ -405,14 +407,15 @@ impl Node {
     ) -> Result<(), DropReason> {
         let hello = Hello::decode(section.body).map_err(|_| DropReason::BadMember)?;
         if hello.kind == HelloKind::Request && from.standing != Standing::Proven {
-            // It is challenged. What answers a hello carries heads along, and so is larger.
+            // Challenge the sender instead. A hello reply piggybacks heads, so it is larger than
+            // the request.
             return Ok(());
         }
         let multicast = from.via == Via::Multicast;
         if hello.kind == HelloKind::Reply {
-            // It is spoken to next.
+            // The membership is about to send to this peer.
             self.route_to(&hello.from);
-            // A recording may come from anywhere: it must not direct what is sent to its sender.
+            // A replayed packet can come from any address, so it must not redirect traffic.
             if from.standing == Standing::Proven {
                 self.heard_from(now, hello.from.peer(), from.addr);
             }

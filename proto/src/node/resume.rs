@@ -14,13 +14,13 @@ use crate::member::Identity;
 use crate::stream::Marks;
 use crate::time::{Instant, Now};
 
-/// How far catching up has come.
+/// The progress of catching up after a warm restart.
 #[derive(Debug)]
 pub(super) struct Resume {
     since: Instant,
-    /// A peer that is live and was known before, and since when it is.
+    /// A live peer that the previous process knew, and when it was chosen.
     witness: Option<(PeerId, Instant)>,
-    /// The heads that are to be reached, once they are known.
+    /// The heads that must be applied, once they are known.
     heads: Option<BTreeMap<Origin, Seq>>,
     is_done: bool,
 }
@@ -41,7 +41,7 @@ impl Node {
     #[must_use]
     pub fn marks_to_resume(&self) -> Option<Marks> {
         let mut marks = self.streams.joined().then(|| self.streams.marks_to_resume())?;
-        // Who has issued nothing yet is a witness as good as others.
+        // A member that has issued nothing can still be a witness.
         for member in self.spread.members().iter().filter_map(|&peer| self.membership.member(peer))
         {
             marks.applied.entry(member.origin()).or_default();
@@ -74,7 +74,7 @@ impl Node {
             let is_there = |(peer, _): &(PeerId, Instant)| live.contains(peer) && is_known(peer);
             let found = || live.iter().copied().find(is_known).map(|peer| (peer, self.driven_at));
             resume.witness = resume.witness.filter(is_there).or_else(found);
-            // What it knows is known here only once it was asked.
+            // The witness's heads are known only after a query sent since it was chosen.
             let since = resume.witness.map(|(_, since)| since.max(resume.since));
             let is_proven = since
                 .zip(self.horizon.view().proven)
@@ -87,7 +87,7 @@ impl Node {
         }
         let streams = &self.streams;
         if let Some(heads) = &mut resume.heads {
-            // A stream that was forgotten meanwhile had been applied.
+            // A stream that has since been forgotten was fully applied.
             heads.retain(|&origin, head| {
                 let (applied, known) = streams.marks(origin);
                 known > Seq(0) && applied < *head

@@ -21,20 +21,21 @@ use crate::wire::packet::{self, HEADER_BYTES, Header, PRELUDE_BYTES};
 use crate::wire::seal::TAG_BYTES;
 use crate::wire::section::{Fragment, Heads, Kind, Part, SECTION_HEADER_BYTES};
 
-/// Heads are added to small packets this often: repair needs them within milliseconds, not each
-/// time.
+/// Minimum interval between piggybacked heads. Repair needs them within milliseconds, but not in
+/// every packet.
 const TRAILER_EVERY: Duration = Duration::from_millis(5);
-/// Heads that rose within this time are passed on.
+/// Only heads that advanced within this time are piggybacked.
 const TRAILER_RECENT: Duration = Duration::from_secs(1);
-/// Heads in one trailer, of 32 bytes each.
+/// Maximum number of piggybacked heads per packet, at 32 bytes each.
 const TRAILER_HEADS_MAX: usize = 8;
-/// What a fragment says beside the fields of its batch.
+/// Size of a fragment's fields in addition to the batch header.
 const PART_BYTES: usize = 8;
 
-/// Bytes for content in the one section of a packet that every path carries.
+/// Payload capacity of a single section in a minimum-size packet.
 const CONTENT_BYTES_LEAST: usize =
     PACKET_BYTES_LEAST - HEADER_BYTES - PRELUDE_BYTES - SECTION_HEADER_BYTES - TAG_BYTES;
-/// Everything that is no batch fits, but for the end of an answer to a pull: see `pulls`.
+/// Every control section fits in a minimum-size packet. The end of a pull response is checked
+/// below.
 const _: () = assert!(
     8 + PULL_RANGES_MAX * 32 <= CONTENT_BYTES_LEAST
         && HEADS_MAX * 32 <= CONTENT_BYTES_LEAST
@@ -51,12 +52,12 @@ const _: () = assert!(
         <= CONTENT_BYTES_LEAST + PACKET_BYTES_SAFE - PACKET_BYTES_LEAST
 );
 
-/// Where sending stands.
+/// The state of the send path.
 #[derive(Debug, Default)]
 pub(super) struct Sending {
-    /// Packets sealed so far: the counter of the next one.
+    /// The number of packets sent, which is the counter of the next one.
     pub(super) packets: u64,
-    /// When heads last went along with something else.
+    /// When heads were last piggybacked.
     trailer_at: Instant,
     cut: Option<Cut>,
 }
@@ -65,7 +66,7 @@ pub(super) struct Sending {
 #[derive(Debug)]
 struct Cut {
     job: Job,
-    /// Bytes that were sent.
+    /// The number of bytes sent so far.
     sent: usize,
 }
 
@@ -99,14 +100,14 @@ impl Node {
                 return None;
             }
             self.close_batch(now);
-            // With nobody to send to, a closed batch makes no job.
+            // Without receivers, closing a batch creates no job.
             if !self.spread.has_jobs() {
                 return None;
             }
         }
     }
 
-    /// Begins a packet that is closed with `key`, or as usual.
+    /// Starts a packet that will be encrypted with `key`, or with the primary key if `None`.
     fn open_packet(&mut self, key: Option<KeyId>, buf: &mut Vec<u8>) -> Header {
         buf.clear();
         let (suite, key_id) = self.gate.method(key);
@@ -129,7 +130,7 @@ impl Node {
         self.gate.seal(header, buf, HEADER_BYTES);
     }
 
-    /// As many control sections for one destination as fit.
+    /// Builds a packet from as many control sections for one destination as fit.
     fn control_packet(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
         let first = self.control.pop()?;
         let header = self.open_packet(first.key, buf);
@@ -152,7 +153,7 @@ impl Node {
         Some(first.to)
     }
 
-    /// The own head, and heads that moved lately elsewhere.
+    /// Piggybacks the local and remote heads that advanced recently.
     fn add_trailer(&mut self, now: Now, buf: &mut Vec<u8>) {
         let room = PACKET_BYTES_LEAST - self.gate.overhead();
         let fit = room.saturating_sub(buf.len() + SECTION_HEADER_BYTES) / 32;
@@ -168,7 +169,7 @@ impl Node {
         }
     }
 
-    /// A batch in one packet; a large one is set aside to be cut.
+    /// Builds the packet for a batch, or the first fragment of a large one.
     fn job_packet(&mut self, now: Now, job: Job, buf: &mut Vec<u8>) -> Option<Destination> {
         if job.is_large() {
             self.sending.cut = Some(Cut { job, sent: 0 });
@@ -182,8 +183,8 @@ impl Node {
         Some(job.to)
     }
 
-    /// As much of an answer to a pull as fits a packet: what fills the holes of a stream of small
-    /// batches takes one packet or two, and not one for each.
+    /// Builds a packet from as much of a pull response as fits, so that repairing many small
+    /// batches takes one or two packets instead of one each.
     fn answer_packet(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
         let first = self.pulls.pop()?;
         self.stats.batches_repaired += first.batches();
@@ -222,11 +223,12 @@ impl Node {
         Some(to)
     }
 
-    /// The next fragment of the batch that is being cut.
+    /// Builds the next fragment of the batch that is being fragmented.
     fn cut_packet(&mut self, buf: &mut Vec<u8>) -> Option<Destination> {
         let Cut { job, sent } = self.sending.cut.take()?;
         let wire = &job.batch.wire;
-        // Pieces of any size add up, so a path that has changed costs nothing of what arrived.
+        // Fragments of any size can be combined, so an MTU change does not waste those already
+        // received.
         let end = (sent + job.archive_bytes_max() - PART_BYTES).min(wire.len());
         let number = |bytes: usize| u32::try_from(bytes).expect("invariant: BATCH_BYTES_MAX fits");
         let part = Part { offset: number(sent), whole: number(wire.len()) };
@@ -243,7 +245,7 @@ impl Node {
     }
 }
 
-/// What a section of our own making is for.
+/// Classifies a locally encoded section for the packet counters.
 fn purpose(section: &[u8]) -> Purpose {
     let &[kind, flags, ..] = section else { return Purpose::Other };
     match Kind::from_wire(kind) {

@@ -13,7 +13,7 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::section::Digest;
 
-/// Questions under way that are remembered to measure the round trip.
+/// Maximum number of outstanding requests tracked for round-trip measurement.
 const ASKED_MAX: usize = 16;
 
 /// The schedule of digest requests, and the outstanding requests.

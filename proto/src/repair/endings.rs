@@ -34,11 +34,11 @@ pub struct EndingReports {
     reports: BTreeMap<Origin, Reports>,
     lost: BTreeMap<PeerId, Instant>,
     next_at: Instant,
-    /// Endings reported so far: where in the list the next turn begins.
+    /// The index in the list of ended streams at which the next round starts reporting.
     reported: usize,
 }
 
-/// Who collects the reports of a stream: the first in an order that differs for each origin.
+/// Returns the peer that collects a stream's reports, chosen by rendezvous hashing.
 fn collector(origin: Origin, own: PeerId, live: &[PeerId]) -> PeerId {
     let place = |peer: PeerId| {
         let mixed = (origin.peer.0 ^ origin.boot.0.rotate_left(29) ^ peer.0.rotate_left(41))
@@ -113,7 +113,7 @@ impl EndingReports {
     }
 
     fn everyone_has(&self, origin: Origin, number: Seq, live: &[PeerId], now: Instant) -> bool {
-        // Without any report there is nobody to agree with.
+        // Agreement needs at least one report.
         let Some(reports) = self.reports.get(&origin).filter(|r| r.number == number) else {
             return false;
         };
@@ -138,7 +138,7 @@ mod tests {
 
     const LIVE: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
 
-    /// A stream whose reports `PeerId(9)` collects.
+    /// Returns a stream whose collector is `PeerId(9)`.
     fn mine() -> Origin {
         let mut origins = (1..).map(|n| Origin { peer: PeerId(100), boot: Boot(n) });
         origins.find(|&origin| collector(origin, PeerId(9), &LIVE) == PeerId(9)).unwrap()
@@ -156,7 +156,11 @@ mod tests {
             assert_eq!(turn(&mut reports, at, origin, 5).forget, []);
             reports.reported(PeerId(peer), origin, Seq(5));
         }
-        assert_eq!(turn(&mut reports, 31, origin, 5), EndingTurn::default(), "not yet time");
+        assert_eq!(
+            turn(&mut reports, 31, origin, 5),
+            EndingTurn::default(),
+            "the next round is not due"
+        );
         assert_eq!(turn(&mut reports, 40, origin, 5).forget, [origin]);
     }
 
@@ -186,9 +190,13 @@ mod tests {
         assert_eq!(turn(&mut reports, LOST_MEMBER_AGE.as_secs(), origin, 5).forget, [origin]);
         report(&mut reports);
         reports.lost(PeerId(50), Instant::ZERO + LOST_MEMBER_AGE);
-        assert_eq!(reports.found(PeerId(50)), Some(Instant::ZERO), "the first loss counts");
+        assert_eq!(reports.found(PeerId(50)), Some(Instant::ZERO), "the first time is kept");
         let later = LOST_MEMBER_AGE.as_secs() + 10;
-        assert_eq!(turn(&mut reports, later, origin, 5).forget, [origin], "it is back");
+        assert_eq!(
+            turn(&mut reports, later, origin, 5).forget,
+            [origin],
+            "the member has returned"
+        );
     }
 
     #[test]

@@ -37,13 +37,14 @@ struct Flushing {
     due: Instant,
 }
 
-/// Flushes under way, at most one for each stream.
+/// The flushes in progress, at most one per stream.
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
     under_way: BTreeMap<Origin, Flushing>,
 }
 
-/// The shards of one part: every sixteenth, so that each part is spread over the caches alike.
+/// Returns the shards of one part. Taking every sixteenth shard spreads each part evenly over the
+/// caches.
 fn part(at: usize) -> ShardSet {
     let mut shards = ShardSet::NONE;
     (at..SHARDS).step_by(FLUSH_PARTS).for_each(|shard| shards.insert(shard));
@@ -73,7 +74,7 @@ impl Flushes {
         self.under_way.contains_key(&origin)
     }
 
-    /// The next part that is due.
+    /// Returns the next part that is due.
     pub(super) fn next(&mut self, now: Instant, rng: &mut Rng) -> Option<FlushPart> {
         let (&origin, flushing) = self.under_way.iter_mut().find(|(_, one)| one.due <= now)?;
         let part = flushing.parts.pop_front().unwrap_or_default();
@@ -82,7 +83,7 @@ impl Flushes {
         if ends {
             self.under_way.remove(&origin);
         } else {
-            // Between nothing and twice the mean pause.
+            // Uniform between zero and twice the mean delay.
             let parts = u32::try_from(FLUSH_PARTS).unwrap_or(u32::MAX);
             let pause = FLUSH_SPREAD / parts / 50 * u32::try_from(rng.below(101)).unwrap_or(50);
             flushing.due = now + pause;

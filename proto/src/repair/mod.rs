@@ -34,55 +34,58 @@ pub use self::suppression::{Serve, Suppression};
 
 use self::flush::Flushes;
 
-/// With nobody alive to ask, a hole is looked at again after this.
+/// Retry delay for a gap while there is no live peer to ask.
 const NOBODY_PAUSE: Duration = Duration::from_secs(1);
-/// Of the requests that bring nothing one in so many asks for one range only: a path may carry less than
-/// a full request takes, and whoever is asked has to hear of it to find that out.
+/// One in this many unsuccessful pulls requests a single range. The path may be too narrow for a
+/// full request, and the responder can only detect that once a request reaches it.
 const SHORT_ONE_IN: u32 = 4;
-/// A range that no live peer ever had is given up when nothing was heard of its stream for this
-/// long, if the origin's process is over: then the range is lost with it.
+/// How long a stream must be silent before a range that no live peer has received is abandoned, if
+/// the origin has left or restarted and the range is lost with it.
 const OVER_PATIENCE: Duration = Duration::from_secs(30);
-/// The same for an origin that was declared down: after a split that lasts no longer it supplies the
-/// range itself, and nothing has to be flushed for.
+/// The same timeout for an origin that was declared down. After a shorter partition, the origin
+/// supplies the range itself and no flush is needed.
 const SPLIT_PATIENCE: Duration = Duration::from_secs(120);
 
+/// The repair state of one stream with missing records.
 #[derive(Debug, Default)]
 struct Want {
     since: Instant,
     due: Instant,
-    /// Requests since the last progress.
+    /// The number of pulls since the last progress.
     tries: u32,
-    /// The request under way: its nonce, whom it asked and when.
+    /// The nonce, recipient and send time of the outstanding pull.
     asked: Option<(u64, PeerId, Instant)>,
-    /// Whether there ever was one.
+    /// Whether any pull has been sent.
     was_asked: bool,
-    /// What was missing when it was sent.
+    /// The ranges that the last pull requested.
     missing: Vec<(Seq, Seq)>,
-    /// The lowest missing number, and what was said of it: by whom, up to which number the same
-    /// holds, and what is still known of the records.
+    /// The lowest missing sequence number, which the reports in `gone` and `absent` refer to.
     lowest: u64,
+    /// Peers that have evicted `lowest`, each with the end of the evicted range and its summary.
     gone: BTreeMap<PeerId, (Seq, Option<Touched>)>,
+    /// Peers that never received `lowest`, each with the end of the range that they lack.
     absent: BTreeMap<PeerId, Seq>,
-    /// What the request under way was told before its answer ended.
+    /// The summary received for the outstanding pull, ahead of the end of its response.
     summary: Option<Summary>,
-    /// What was wanted has come; kept until its time for the answer that may be under way.
+    /// Whether the gap has been filled. The entry stays until it is due, because a response may
+    /// still be in flight.
     whole: bool,
 }
 
 impl Want {
-    /// Whether something of what was asked for has come since. New holes say nothing about that.
+    /// Returns `true` if any requested record has arrived since the last pull. New gaps do not
+    /// affect this.
     fn was_helped(&self, origin: Origin, streams: &Streams) -> bool {
         let came = |&(lo, hi): &(Seq, Seq)| !streams.applied_within(origin, lo, hi).is_empty();
         self.missing.iter().any(came)
     }
 
-    /// Whether what was asked for can be had from nobody any more.
+    /// Returns `true` if no peer can supply the requested range.
     ///
-    /// A peer that has evicted what it applied is a witness at once; one that lacks it too is a
-    /// witness only after a while, because what is on its way, or across a split that is just
-    /// healing, is lacking in many places at first. When the origin itself has evicted it, nothing
-    /// is on its way any more, and waiting would only put off the flush: for ever, if the origin
-    /// goes on issuing.
+    /// A peer that has evicted the range counts as a witness at once. A peer that never received it
+    /// counts only after a timeout, because many peers lack records that are in flight or behind a
+    /// healing partition. If the origin itself has evicted the range, nothing is in flight, and
+    /// waiting would only delay the flush: indefinitely, if the origin keeps publishing.
     fn is_hopeless(
         &self,
         origin: Origin,
@@ -92,7 +95,7 @@ impl Want {
     ) -> bool {
         let state = streams.origin_state(origin).unwrap_or_default();
         let over = state.is_over();
-        // Another process may have the name by now: it is one witness among others.
+        // If another process has taken the origin's name, it counts as an ordinary witness.
         let is_live = state == OriginState::Open && live.contains(&origin.peer);
         let evicted = is_live && self.gone.contains_key(&origin.peer);
         if is_live && !evicted {
@@ -106,8 +109,8 @@ impl Want {
         live.iter().filter(witness).count() >= GONE_WITNESSES.min(live.len()).max(1)
     }
 
-    /// The part from the lowest number on that all witnesses speak of, and what it touched: as far
-    /// as one of them knows, else everything.
+    /// Returns the end of the range from `lowest` that all witnesses cover, and the shards to
+    /// flush: those in a witness's summary, or else everything.
     fn verdict(&self) -> (Seq, Touched) {
         let ends = self.gone.values().map(|(hi, _)| hi).chain(self.absent.values());
         let all = ends.min().copied().unwrap_or(Seq(self.lowest));
@@ -124,15 +127,17 @@ impl Want {
     }
 }
 
-/// The pause before a peer that could not help is followed by the next: others may have what one
-/// lacks, so the first few follow soon.
+/// Returns the delay before asking the next peer after an unhelpful response. The first retries are
+/// quick, because another peer may have the records.
 fn pause_after(tries: u32) -> Duration {
     let tries = tries.clamp(1, 100);
     (REORDER_MIN * tries * tries).min(PULL_TIMEOUT_MAX)
 }
 
-/// How long a request is waited for. On a path that loses much, a few in a row are lost by chance,
-/// and more time between them would only add to the delay; a peer that hears nothing at all steps back.
+/// Returns the timeout for a pull.
+///
+/// A lossy path drops a few consecutive pulls at random, and backing off would only delay repair.
+/// Exponential backoff starts after [`PULLS_LOST_BY_CHANCE`] attempts.
 fn timeout_after(tries: u32, round_trip: Duration) -> Duration {
     let first = (round_trip * 3).clamp(PULL_TIMEOUT_MIN, PULL_TIMEOUT_MAX);
     let doublings = tries.saturating_sub(PULLS_LOST_BY_CHANCE).min(10);
@@ -180,7 +185,7 @@ impl Repair {
     pub fn gap_closed(&mut self, origin: Origin, now: Instant) {
         if let Some(want) = self.wants.get_mut(&origin).filter(|want| !want.whole) {
             want.whole = true;
-            // Others came by themselves, only late.
+            // Gaps that closed without a pull were only reordering.
             if want.was_asked {
                 self.times.note(now.saturating_since(want.since));
             }
@@ -251,7 +256,7 @@ impl Repair {
                 continue;
             }
             if want.asked.take().is_some() {
-                // Where a part has come, only the rest of the answer was lost.
+                // If some records arrived, only the rest of the response was lost.
                 want.tries = if want.was_helped(origin, streams) { 0 } else { want.tries + 1 };
             }
             if want.tries % SHORT_ONE_IN == SHORT_ONE_IN - 1 {
@@ -275,7 +280,8 @@ impl Repair {
             want.missing.clone_from(&missing);
             let ranges = missing.iter().map(|&(lo, hi)| StreamRange { origin, lo, hi }).collect();
             let budget = u32::try_from(PULL_BYTES_MAX).unwrap_or(u32::MAX);
-            // Not each time: what takes more than one small packet is then sent to nobody else.
+            // Only on alternate retries, because a batch that exceeds one small packet is then not
+            // multicast.
             let small = want.tries % 2 == 1;
             return Some(Request { to, pull: Pull { nonce, budget, small, ranges } });
         }
@@ -326,12 +332,12 @@ impl Repair {
         let (gone, absent) = (speaks_of(&answer.gone), speaks_of(&answer.absent));
         let progress = want.was_helped(origin, streams);
         if (gone.is_none() && absent.is_none()) || progress {
-            // More is to come, or part of the answer was lost: ask again, at once if this helped.
+            // The response was partial or partly lost. Retry, immediately if it made progress.
             want.tries = if progress { 0 } else { want.tries + 1 };
             want.due = now + if progress { Duration::ZERO } else { pause_after(want.tries) };
             return;
         }
-        // Witnesses speak of the lowest missing number; what lies above has its turn after it.
+        // Witnesses apply to the lowest missing record. Higher gaps are handled afterwards.
         if want.lowest != lowest.0 {
             want.lowest = lowest.0;
             want.forget_witnesses();
@@ -373,12 +379,13 @@ impl Repair {
         let nonces: BTreeSet<u64> =
             self.wants.values().filter_map(|want| want.asked.map(|(nonce, ..)| nonce)).collect();
         let asked = self.wants.values().filter(|want| want.asked.is_some()).count();
-        assert_eq!(nonces.len(), asked, "one request, one nonce");
+        assert_eq!(nonces.len(), asked, "outstanding pulls must have distinct nonces");
         self.endings.check_invariants();
     }
 }
 
-/// Whom to ask: the peer that revealed the hole, then a near one, then the origin, then anyone.
+/// Selects the peer to pull from: the one that revealed the gap, then the nearest, then the origin,
+/// then any.
 fn choose(
     origin: Origin,
     want: &Want,

@@ -10,12 +10,13 @@ use crate::id::{Origin, Seq};
 use crate::limits::SUPPRESSION_BATCHES_MAX;
 use crate::time::Instant;
 
-/// Pulls of one batch within [`SAME_CAUSE_WITHIN`] that are answered one by one.
+/// Number of pulls of one batch within [`CORRELATION_WINDOW`] that are answered by unicast.
 const PULLS_ALONE: u32 = 3;
-/// What comes within this time has the same cause: reorder windows are at least as long.
+/// Pulls within this window are assumed to stem from the same loss. Reordering delays are at least
+/// this long.
 const SAME_CAUSE_WITHIN: Duration = Duration::from_millis(2);
-/// After the group was served, peers whose pulls come now sent them before the packet arrived. Shorter than the pause
-/// before a pull is repeated.
+/// How long pulls are ignored after a multicast retransmission, because they were sent before it
+/// arrived. Shorter than the pull timeout, so retries are served.
 const QUIET_AFTER_GROUP: Duration = Duration::from_millis(4);
 const _: () = assert!(QUIET_AFTER_GROUP.as_millis() < crate::limits::PULL_TIMEOUT_MIN.as_millis());
 
@@ -70,7 +71,7 @@ impl Suppression {
 
     /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
-        assert!(self.asked.len() <= SUPPRESSION_BATCHES_MAX, "too many batches in mind");
+        assert!(self.asked.len() <= SUPPRESSION_BATCHES_MAX, "too many tracked batches");
     }
 }
 
@@ -92,6 +93,6 @@ mod tests {
             [at(300, 1), at(400, 1), at(4_000, 1)],
             [Serve::Group, Serve::Skip, Serve::Skip]
         );
-        assert_eq!([at(4_400, 1), at(8_000, 1), at(11_000, 1)], [Serve::Alone; 3], "one by one");
+        assert_eq!([at(4_400, 1), at(8_000, 1), at(11_000, 1)], [Serve::Alone; 3], "unicast again");
     }
 }

@@ -1,4 +1,4 @@
-//! Who is asked, in which order, and when a range is given up.
+//! Tests of peer selection, retry timing and the abandonment of unrecoverable ranges.
 
 use super::*;
 use crate::clock::hlc::Hlc;
@@ -29,7 +29,7 @@ fn batch(first: u64) -> Batch {
     builder.finish(Seq(first), Hlc(0))
 }
 
-/// Streams that know of head 5 by peer 3 and have number 3 only.
+/// Returns streams that have applied only record 3, and learned of head 5 from peer 3.
 fn holed() -> Streams {
     let mut streams = Streams::new(Origin { peer: PeerId(9), boot: Boot(1) }, log());
     streams.finish_joining();
@@ -38,7 +38,7 @@ fn holed() -> Streams {
     streams
 }
 
-/// A generator whose first three draws below a hundred are zero: nothing is put off by chance.
+/// Returns a generator whose first three draws below 100 are zero, which disables jitter.
 fn low() -> Rng {
     Rng::new(0x0b0f_c5fa_ba3c_41a3)
 }
@@ -104,7 +104,7 @@ fn the_reorder_window_grows_with_the_round_trip_and_a_random_part() {
     };
     assert_eq!([waits(0), waits(99)], [4_000, 5_980]);
     repair.measured(PeerId(3), Duration::from_secs(60));
-    assert_eq!(repair.reorder_window(PeerId(3)), REORDER_MAX, "however slow");
+    assert_eq!(repair.reorder_window(PeerId(3)), REORDER_MAX, "the window is capped");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_filled_hole_ends_the_repair() {
     assert_eq!(repair.round_trip(PeerId(3)), Duration::from_millis(2));
 }
 
-/// What the flush that an answer starts is about, if it starts one; the flush is carried out.
+/// Delivers a response, runs any flush that it starts, and returns the flush's last part.
 fn answered(
     repair: &mut Repair,
     streams: &Streams,
@@ -224,7 +224,7 @@ fn a_range_is_given_up_only_as_far_as_all_witnesses_speak_of_it() {
             break part;
         }
     };
-    assert_eq!(lost(&part), (1, 1), "peer 4 may have number 2");
+    assert_eq!(lost(&part), (1, 1), "peer 4 may have record 2");
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn nobody_alive_means_waiting_not_giving_up() {
     assert!(repair.poll_timeout().unwrap() >= at(1_000));
 }
 
-/// When a range that all asked peers lack is given up.
+/// Returns the time in milliseconds at which a range that every peer lacks is abandoned.
 fn absence_believed_at(streams: &Streams, live: &[PeerId]) -> u64 {
     let mut repair = Repair::default();
     repair.want(origin(), None, at(0), 0);
@@ -260,7 +260,7 @@ fn absence_believed_at(streams: &Streams, live: &[PeerId]) -> u64 {
         let answer = Pulled { nonce, gone: Vec::new(), absent: asked.pull.ranges };
         answered(&mut repair, streams, asked.to, &answer, live, at(ms)).is_some()
     });
-    answers.next().expect("in the end")
+    answers.next().expect("the range should be abandoned")
 }
 
 #[test]
@@ -297,13 +297,13 @@ fn what_the_origin_has_evicted_and_others_never_had_is_given_up_though_it_goes_o
             return;
         }
     }
-    panic!("not in five seconds");
+    panic!("range not abandoned within five seconds");
 }
 
 #[test]
 fn another_process_with_the_name_of_the_origin_is_no_better_witness_than_others() {
     let (mut repair, mut streams) = (Repair::default(), holed());
-    // It was declared down across a split, where another one has taken the name meanwhile.
+    // The origin was declared down during a partition, and another process has taken its name.
     streams.review(at(0), |_| OriginState::Down);
     repair.want(origin(), None, at(0), 0);
     for ms in 1..5_000 {
@@ -314,7 +314,7 @@ fn another_process_with_the_name_of_the_origin_is_no_better_witness_than_others(
         }
         let answer = Pulled { nonce, gone, absent };
         let part = answered(&mut repair, &streams, asked.to, &answer, &LIVE, at(ms));
-        assert!(part.is_none(), "given up after {ms} ms");
+        assert!(part.is_none(), "abandoned after {ms} ms");
     }
 }
 
@@ -340,12 +340,12 @@ fn part_of_an_answer_is_a_sign_of_life_and_a_new_hole_is_none() {
     let absent = asked.pull.ranges;
     let answer = Pulled { nonce: asked.pull.nonce, gone: Vec::new(), absent };
     repair.answered(PeerId(3), &answer, &streams, &LIVE, at(2), &mut low());
-    assert_eq!(request(&mut repair, &streams, &LIVE, at(2)), None, "peer 3 could not help");
+    assert_eq!(request(&mut repair, &streams, &LIVE, at(2)), None, "peer 3 made no progress");
     assert_eq!(request(&mut repair, &streams, &LIVE, at(3)).unwrap().to, PeerId(1));
     streams.receive(origin(), batch(2), at(4)).unwrap();
     let again = request(&mut repair, &streams, &LIVE, at(30)).unwrap();
-    assert_ne!(again.to, PeerId(3), "which has said that it lacks it");
-    assert_eq!(repair.wants[&origin()].tries, 0, "a part has come");
+    assert_ne!(again.to, PeerId(3), "peer 3 reported the range as absent");
+    assert_eq!(repair.wants[&origin()].tries, 0, "progress resets the retry count");
 }
 
 #[test]
@@ -356,13 +356,13 @@ fn witnesses_of_one_range_don_t_give_up_another() {
     let part = loop {
         now += 1;
         let Some(asked) = request(&mut repair, &streams, &live, at(now)) else { continue };
-        let [low, high] = asked.pull.ranges[..] else { panic!("two holes") };
+        let [low, high] = asked.pull.ranges[..] else { panic!("expected two gaps") };
         let answer = Pulled { nonce: asked.pull.nonce, gone: vec![low], absent: vec![high] };
         if let Some(part) = answered(&mut repair, &streams, asked.to, &answer, &live, at(now)) {
             break part;
         }
     };
-    assert_eq!(lost(&part), (1, 2), "what is absent may be on its way");
+    assert_eq!(lost(&part), (1, 2), "the absent range may be in flight");
 }
 
 #[test]

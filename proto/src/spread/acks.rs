@@ -11,13 +11,13 @@ use crate::id::Origin;
 use crate::limits::{ACK_BYTES, ACK_DELAY};
 use crate::time::Instant;
 
-/// The delay grows by this for each member, so that an origin with 1,000 receivers hears 1,000
-/// confirmations a second at most.
+/// Acknowledgement delay per member, so that an origin with 1,000 receivers gets at most 1,000
+/// acknowledgements per second.
 const DELAY_PER_MEMBER: Duration = Duration::from_millis(1);
-/// Confirmations that callers wait for are so far apart, for each member: an origin hears 50,000 a second of
-/// them at most, however many members and callers there are.
+/// Spacing of urgent acknowledgements per member. An origin gets at most 50,000 per second,
+/// regardless of the number of members and waiting callers.
 const URGENT_SPACING: Duration = Duration::from_micros(20);
-/// Questions that wait for an answer beside what is owed to members; they are repeated.
+/// Maximum number of queued requests that are answered by address. Requesters retry.
 const ASKED_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
@@ -30,11 +30,12 @@ struct Owed {
 #[derive(Debug, Default)]
 pub struct Acks {
     owed: BTreeMap<Origin, Owed>,
-    /// The same by time.
+    /// An index of `pending` by deadline.
     by_due: BTreeSet<(Instant, Origin)>,
-    /// When the last one was due that somebody waits for.
+    /// The deadline of the last urgent acknowledgement.
     urgent_at: Instant,
-    /// Addresses that asked: of peers that are no members yet, or about a stream of an earlier life.
+    /// Requests answered by address: from peers that are not members yet, or for the stream of a
+    /// previous generation.
     asked: Vec<(SocketAddr, Origin)>,
 }
 
@@ -114,8 +115,8 @@ impl Acks {
     pub(super) fn check_invariants(&self) {
         let owed: BTreeSet<_> =
             self.owed.iter().map(|(&origin, owed)| (owed.due, origin)).collect();
-        assert_eq!(owed, self.by_due, "what is owed and when are out of step");
-        assert!(self.asked.len() <= ASKED_MAX, "too many questions");
+        assert_eq!(owed, self.by_due, "deadline index out of sync");
+        assert!(self.asked.len() <= ASKED_MAX, "too many ack requests");
     }
 
     /// Returns when the next acknowledgement is due.
@@ -146,6 +147,6 @@ mod tests {
             sent += acks.due(now).len();
             acks.check_invariants();
         }
-        assert_eq!(sent, 5, "fifty a second");
+        assert_eq!(sent, 5, "expected 50 acks per second");
     }
 }

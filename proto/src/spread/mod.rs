@@ -115,18 +115,18 @@ struct Receiver {
     addr: SocketAddr,
     hears_multicast_until: Instant,
     mtu: PathMtu,
-    /// It has told that no batch of its gets here.
+    /// Whether the receiver has reported that its batches cannot reach this peer.
     is_unheard: bool,
 }
 
 impl Receiver {
-    /// Whether packets for the group reach it.
+    /// Returns `true` if multicast packets reach this receiver.
     fn is_in_group(&self, now: Instant) -> bool {
         self.hears_multicast_until > now && !self.mtu.is_narrow()
     }
 }
 
-/// Addresses that get the same packets: those with ordinary paths, then those with narrow ones.
+/// Unicast addresses grouped by packet size: normal paths, then small-MTU paths.
 type Direct = [Arc<[SocketAddr]>; 2];
 
 fn direct<'a>(receivers: impl Iterator<Item = &'a Receiver> + Clone) -> Direct {
@@ -147,15 +147,15 @@ pub struct Spread {
     paths: Paths,
     members: Vec<PeerId>,
     orders: Orders,
-    /// The addresses of all, once a batch went to them since members or narrow paths changed.
+    /// The cached addresses of all receivers. Reset when the members or the small-MTU paths change.
     everyone: Option<Direct>,
     jobs: VecDeque<Job>,
     relays: VecDeque<Job>,
     relays_dropped: u64,
     packet_bytes_max: usize,
-    /// When the last own batch left, and how many beacons followed.
+    /// When the last local batch was sent, and how many beacons have followed it.
     beacon: Option<(Instant, usize)>,
-    /// When the last beacon left.
+    /// When the last beacon was sent.
     beaconed_at: Instant,
     raw_per_wire: usize,
 }
@@ -176,7 +176,7 @@ impl Spread {
             jobs: VecDeque::new(),
             relays: VecDeque::new(),
             relays_dropped: 0,
-            // As packets are.
+            // Packet sizes are multiples of eight.
             packet_bytes_max: packet_bytes_max & !7,
             beacon: None,
             beaconed_at: Instant::ZERO,
@@ -186,10 +186,12 @@ impl Spread {
 
     /// Adds a live member as a receiver, or updates its address.
     pub fn add(&mut self, peer: PeerId, addr: SocketAddr, now: Instant, rng: &mut Rng) {
-        // A random turn, so that a mesh that forms at once does not probe one peer at once.
+        // Pick a random slot, so that peers that start together do not all probe the same peer at
+        // once.
         let turn = u32::try_from(rng.below(self.receivers.len() + 1)).unwrap_or(u32::MAX);
         let mtu = PathMtu::new(self.packet_bytes_max, now + MTU_PROBE_SPACING * turn);
-        // First: both may be due at the same moment.
+        // Remove the old path first: it may have the same deadline, and thus the same key, as the
+        // new one.
         if let Some(old) = self.receivers.get(&peer) {
             self.paths.remove(peer, &old.mtu);
         }
@@ -216,7 +218,7 @@ impl Spread {
         self.members_changed();
     }
 
-    /// Whether paths are probed more than once.
+    /// Returns `true` if the mesh is small enough to probe paths periodically.
     fn probes_paths(&self) -> bool {
         self.receivers.len() <= MTU_PROBED_MEMBERS_MAX
     }
@@ -278,7 +280,8 @@ impl Spread {
     ///
     /// Returns `false` if they do not fit. Call [`Spread::close_batch`] and try again.
     pub fn push(&mut self, records: &[Record<'_>]) -> bool {
-        // Batches with texts gather more than a packet, by the ratio the last one was compressed to.
+        // Batches of text records may exceed a packet before compression, by the last compression
+        // ratio.
         let named = records.first().is_some_and(|record| record.text.is_some());
         let scale = if named { self.raw_per_wire } else { 1 };
         self.builder.push_group(records, self.archive_bytes() * scale)
@@ -327,7 +330,7 @@ impl Spread {
             }
             return;
         }
-        // One receiver alone is as well served by a packet of its own.
+        // Multicast gains nothing for a single receiver.
         let [ordinary, narrow] = if heard >= 2 {
             self.jobs.push_back(job(Destination::Multicast, None, packet_bytes));
             direct(self.receivers.values().filter(deaf))
@@ -409,7 +412,7 @@ impl Spread {
     /// the head.
     pub fn beacon_now(&mut self, now: Instant) {
         let first = now.max(self.beaconed_at + BEACON_DELAYS[0]);
-        // One that is as near will do.
+        // Keep a beacon that is already due by then.
         let is_near = |(since, count): (Instant, usize)| since + BEACON_DELAYS[count] <= first;
         if !self.beacon.is_some_and(is_near) {
             self.beacon = Some((first - BEACON_DELAYS[0], 0));
@@ -429,7 +432,7 @@ impl Spread {
         self.receivers.get(&peer).is_some_and(|receiver| receiver.is_in_group(now))
     }
 
-    /// Looks at a path or changes it, and keeps what holds for all in step.
+    /// Calls `change` on a peer's path, keeping the index and the cached addresses consistent.
     fn with_path<T>(&mut self, peer: PeerId, change: impl FnOnce(&mut PathMtu) -> T) -> Option<T> {
         let receiver = self.receivers.get_mut(&peer)?;
         self.paths.remove(peer, &receiver.mtu);
@@ -501,9 +504,9 @@ impl Spread {
         self.window.check_invariants();
         self.acks.check_invariants();
         assert!(self.relays.len() <= RELAY_QUEUE_MAX, "too many relays");
-        assert!(self.members.iter().eq(self.receivers.keys()), "members out of step");
+        assert!(self.members.iter().eq(self.receivers.keys()), "member list out of sync");
         let mut paths = Paths::default();
         self.receivers.iter().for_each(|(&peer, receiver)| paths.add(peer, &receiver.mtu));
-        assert_eq!(paths, self.paths, "paths out of step");
+        assert_eq!(paths, self.paths, "path index out of sync");
     }
 }

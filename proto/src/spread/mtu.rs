@@ -25,7 +25,8 @@ use crate::limits::{
 };
 use crate::time::Instant;
 
-/// Tries of a round that send the full size alone: mostly it comes back, or was lost by chance.
+/// Number of initial attempts in a round that probe only the full size, which usually succeeds or
+/// was lost at random.
 const TRIES_ALONE: u8 = 2;
 const _: () = assert!(TRIES_ALONE < MTU_PROBE_TRIES);
 
@@ -55,21 +56,22 @@ pub enum PathFault {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PathMtu {
-    /// Packets to this receiver have so many bytes at most.
+    /// The current maximum packet size for this receiver.
     bytes: usize,
     bytes_max: usize,
-    /// Tries of the round under way; `None` between rounds.
+    /// The attempts made in the current round, or `None` between rounds.
     tries: Option<u8>,
-    /// The largest size that came back in this round; zero while nothing has.
+    /// The largest size acknowledged in this round, or zero.
     arrived: usize,
-    /// Small packets arrive, and none of [`PACKET_BYTES_LEAST`].
+    /// Whether small packets arrive but those of [`PACKET_BYTES_LEAST`] do not.
     blocked: bool,
-    /// The receiver was told that, and must see that it is over.
+    /// Whether the receiver was notified of the blockage, and so must learn when it ends.
     told: bool,
-    /// The pause after a round that proved no path for ordinary packets.
+    /// The delay after a round that did not confirm the normal packet size.
     rest: Duration,
-    /// When the next try or round is due, and when a doubt is heeded again.
+    /// When the next attempt or round is due.
     due_at: Instant,
+    /// Suspected loss does not start a round before this time.
     trusted_until: Instant,
 }
 
@@ -104,13 +106,15 @@ impl PathMtu {
         }
     }
 
-    /// Whether ordinary packets are too large for it.
+    /// Returns `true` if normal packets are too large for the path.
     pub(super) const fn is_narrow(&self) -> bool {
         self.bytes < PACKET_BYTES_SAFE
     }
 
-    /// The sizes to probe, if it is time; unless `again`, only until a first round is over, or while
-    /// the path is narrow.
+    /// Returns the sizes to probe now, if any.
+    ///
+    /// Unless `periodic` is set, the path is probed only until its first round ends, or while it is
+    /// narrow.
     pub(super) fn due(&mut self, now: Instant, again: bool) -> Vec<usize> {
         if now < self.due_at {
             return Vec::new();
@@ -133,7 +137,8 @@ impl PathMtu {
         if tries < TRIES_ALONE {
             return vec![self.bytes_max];
         }
-        // Ascending, or the system would be given them as one run, and refuse or lose it as a whole.
+        // Ascending order keeps the probes from reaching the kernel as one run of datagrams, which
+        // would be rejected or lost as a whole.
         let mut sizes =
             vec![PROBE_BYTES_LEAST, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, self.bytes_max];
         sizes.dedup();
@@ -144,9 +149,10 @@ impl PathMtu {
         (self.tries, self.arrived, self.due_at) = (Some(0), 0, now);
     }
 
-    /// A round is over, and the full size has not come back.
+    /// Ends a round in which the full size was not acknowledged.
     fn conclude(&mut self, now: Instant) {
-        // Where nothing came back at all, the receiver is silent, and nothing is known of the path.
+        // If no probe was acknowledged, the receiver is silent and the round says nothing about the
+        // path.
         if self.arrived > 0 {
             self.bytes = self.arrived.clamp(PACKET_BYTES_LEAST, self.bytes_max);
             self.blocked = self.arrived < PACKET_BYTES_LEAST;
@@ -168,12 +174,13 @@ impl PathMtu {
         self.due_at = now + MTU_PROBE_EVERY;
         self.trusted_until = now + MTU_DOUBT_PAUSE;
         if std::mem::take(&mut self.told) {
-            // What said so may still be on its way, and arrive after the probe that came back.
+            // The blockage report may still be in flight and arrive after the successful probe, so
+            // probe again.
             self.begin(now + MTU_PROBE_RETRY);
         }
     }
 
-    /// A probe has come back, of this round or an earlier one.
+    /// Records an acknowledged probe from this or an earlier round.
     pub(super) fn carried(&mut self, bytes: usize, now: Instant) {
         let bytes = bytes.min(self.bytes_max);
         self.arrived = self.arrived.max(bytes);
@@ -186,14 +193,15 @@ impl PathMtu {
         }
     }
 
-    /// What the receiver asks for may have been too large for it.
+    /// Starts a round because the data that the receiver pulls may have exceeded the path MTU.
     pub(super) fn doubt(&mut self, now: Instant) {
         if self.tries.is_none() && !self.is_narrow() && now >= self.trusted_until {
             self.begin(now);
         }
     }
 
-    /// The system refused a packet of this size: the first link of the path does not carry it.
+    /// Handles the kernel's rejection of a packet of `bytes`, which exceeds the MTU of the first
+    /// link.
     pub(super) fn refused(&mut self, bytes: usize, now: Instant) {
         if bytes <= self.bytes && bytes > PACKET_BYTES_LEAST {
             let safe = bytes > PACKET_BYTES_SAFE;
@@ -205,7 +213,7 @@ impl PathMtu {
     }
 }
 
-/// What holds for all paths together, at hand without a look at each.
+/// An index of all paths by probe deadline and packet size, which avoids scanning them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Paths {
     probes: BTreeSet<(Instant, PeerId)>,
@@ -213,34 +221,34 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    /// A path as it is from now on.
+    /// Indexes a path. Call this after changing it.
     pub(super) fn add(&mut self, peer: PeerId, path: &PathMtu) {
         self.probes.insert((path.due_at, peer));
         self.sizes.add(path.bytes);
     }
 
-    /// A path as it was until now.
+    /// Removes a path from the index. Call this before changing it.
     pub(super) fn remove(&mut self, peer: PeerId, path: &PathMtu) {
         self.probes.remove(&(path.due_at, peer));
         self.sizes.remove(path.bytes);
     }
 
-    /// When the next probe is due.
+    /// Returns when the next probe is due.
     pub(super) fn next_probe(&self) -> Option<Instant> {
         self.probes.first().map(|&(at, _)| at)
     }
 
-    /// Of the paths whose probes are due, the one to the least peer.
+    /// Returns the lowest peer ID whose probe is due.
     pub(super) fn due(&self, now: Instant) -> Option<PeerId> {
         self.probes.range(..=(now, PeerId(u64::MAX))).map(|&(_, peer)| peer).min()
     }
 
-    /// Bytes that every path carries; `None` without any.
+    /// Returns the smallest packet size of any path.
     pub(super) fn least(&self) -> Option<usize> {
         self.sizes.least()
     }
 
-    /// Bytes that every path carries but the narrow ones; `None` without any.
+    /// Returns the smallest packet size of any path that is not narrow.
     pub(super) fn ordinary(&self) -> Option<usize> {
         self.sizes.least_from(PACKET_BYTES_SAFE)
     }
@@ -260,12 +268,12 @@ mod tests {
     const MOST: u64 = MTU_PROBED_MEMBERS_MAX as u64;
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A spreader, and how its paths are probed.
+    /// A `Spread` whose probes are answered by a simulated network.
     struct Probed {
         spread: Spread,
         rng: Rng,
         now: Instant,
-        /// Probes up to this size come back.
+        /// The largest probe that is acknowledged.
         carries: usize,
     }
 
@@ -287,14 +295,14 @@ mod tests {
             self.spread.remove(PeerId(peer));
         }
 
-        /// When each probe of the next `time` is sent.
+        /// Runs for `time` and returns when each probe was sent.
         fn probes(&mut self, time: Duration) -> Vec<Instant> {
             let end = self.now + time;
             let mut sent = Vec::new();
             while let Some(at) = self.spread.poll_timeout().filter(|&at| at <= end) {
                 self.now = self.now.max(at);
                 while let Some(probe) = self.spread.due_probe(self.now) {
-                    assert!(probe.sizes.is_sorted(), "a run of datagrams, and lost together");
+                    assert!(probe.sizes.is_sorted(), "probe sizes must be ascending");
                     for &bytes in probe.sizes.iter().filter(|&&bytes| bytes <= self.carries) {
                         self.spread.probed(probe.peer, bytes, self.now);
                     }
@@ -315,8 +323,8 @@ mod tests {
     fn paths_are_probed_while_few_and_the_safe_size_serves_many() {
         let mut mesh = Probed::new(MOST + 1);
         let first_round = MTU_PROBE_SPACING * u32::try_from(MOST + 1).unwrap();
-        assert_eq!(mesh.probes(first_round).len() as u64, MOST + 1, "strangers are left");
-        assert!(mesh.probes(3 * MTU_PROBE_EVERY).is_empty(), "too many are probed");
+        assert_eq!(mesh.probes(first_round).len() as u64, MOST + 1, "every path is probed once");
+        assert!(mesh.probes(3 * MTU_PROBE_EVERY).is_empty(), "no periodic probes in a large mesh");
         assert_eq!(mesh.spread.packet_bytes(), PACKET_BYTES_SAFE);
 
         mesh.remove(7);
@@ -350,7 +358,7 @@ mod tests {
         path.carries = 0;
         path.spread.doubt_path(PeerId(0), path.now);
         path.probes(SECOND);
-        assert_eq!(path.bytes(), PACKET_BYTES_MAX, "it may be stopped");
+        assert_eq!(path.bytes(), PACKET_BYTES_MAX, "a silent receiver does not lower the MTU");
         for (carries, bytes) in [(1_400, PACKET_BYTES_SAFE), (1_100, PACKET_BYTES_LEAST)] {
             path.carries = carries;
             path.spread.doubt_path(PeerId(0), path.now);

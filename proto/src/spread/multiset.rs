@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Values and how many hold each.
+/// An ordered multiset, stored as a count per value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Counts<T>(BTreeMap<T, usize>);
 
@@ -13,12 +13,12 @@ impl<T> Default for Counts<T> {
 }
 
 impl<T: Ord + Copy> Counts<T> {
-    /// One more holds this value.
+    /// Adds one occurrence of `value`.
     pub(super) fn add(&mut self, value: T) {
         *self.0.entry(value).or_insert(0) += 1;
     }
 
-    /// One that held this value holds it no more.
+    /// Removes one occurrence of `value`.
     pub(super) fn remove(&mut self, value: T) {
         if let Some(count) = self.0.get_mut(&value) {
             *count -= 1;
@@ -28,12 +28,12 @@ impl<T: Ord + Copy> Counts<T> {
         }
     }
 
-    /// The least value that anyone holds.
+    /// Returns the smallest value.
     pub(super) fn least(&self) -> Option<T> {
         self.0.first_key_value().map(|(&value, _)| value)
     }
 
-    /// The least value from `from` on that anyone holds.
+    /// Returns the smallest value that is at least `from`.
     pub(super) fn least_from(&self, from: T) -> Option<T> {
         self.0.range(from..).next().map(|(&value, _)| value)
     }

@@ -13,43 +13,45 @@ use crate::time::Instant;
 use crate::wire::note::Priority;
 use crate::wire::section::Ack;
 
-/// Marks kept of what was issued; older ones are merged away. A window of full packets has 3,000.
+/// Maximum number of batch offsets kept. Older ones merge into their successor. A window of full
+/// packets has 3,000.
 const MARKS_MAX: usize = 16_384;
 
-/// Records of a high priority may go beyond the window by one part in so many: the few there are
-/// need not wait with all others.
+/// High-priority records may exceed the window by its size divided by this, so that the few of them
+/// need not wait behind the others.
 const PRIOR_PART: u64 = 8;
 
-/// Half of a receiver's socket buffer is taken to be at least this: a few dozen packets. A smaller
-/// one loses some, and they are repaired.
+/// Lower bound assumed for half of a receiver's socket buffer: a few dozen packets. A smaller
+/// buffer drops some packets, which are then repaired.
 const BUFFER_BYTES_MIN: u64 = 32 * 1024;
 
 #[derive(Clone, Copy, Debug)]
 struct ReceiverProgress {
-    /// The greatest number it said to have applied; zero until it has said so.
+    /// The highest sequence number that the receiver has reported as applied, or zero.
     confirmed: Seq,
-    /// Up to here nothing is waited for: it was confirmed, or issued before the receiver came.
+    /// The position up to which the window does not wait: acknowledged, or issued before the
+    /// receiver was added.
     acked: Seq,
-    /// Bytes of the stream up to `acked`.
+    /// The stream's size in bytes up to `acked`.
     acked_bytes: u64,
-    /// When `acked` last rose, or when there was last nothing to wait for.
+    /// When `acked` last advanced, or when nothing was last outstanding.
     progress_at: Instant,
     lagging: bool,
-    /// Half of what its socket buffer holds.
+    /// Half the size of the receiver's socket buffer.
     buffer_bytes: u64,
 }
 
-/// What holds for all receivers that count together, at hand without a look at each.
+/// Aggregates over the receivers that are not lagging, which avoid scanning them.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Totals {
     acked_bytes: Counts<u64>,
     buffer_bytes: Counts<u64>,
-    /// Those that have not confirmed the head, by when they last made progress.
+    /// The receivers that have not acknowledged the head, ordered by their last progress.
     waiting: BTreeSet<(Instant, PeerId)>,
 }
 
 impl Totals {
-    /// A receiver as it is from now on.
+    /// Adds a receiver to the aggregates. Call this after changing it.
     fn add(&mut self, peer: PeerId, receiver: &ReceiverProgress, head: Seq) {
         if !receiver.lagging {
             self.acked_bytes.add(receiver.acked_bytes);
@@ -60,7 +62,7 @@ impl Totals {
         }
     }
 
-    /// A receiver as it was until now.
+    /// Removes a receiver from the aggregates. Call this before changing it.
     fn remove(&mut self, peer: PeerId, receiver: &ReceiverProgress) {
         if !receiver.lagging {
             self.acked_bytes.remove(receiver.acked_bytes);
@@ -70,7 +72,7 @@ impl Totals {
     }
 }
 
-/// Receivers that confirmed something and went before anybody asked: so many are kept in mind.
+/// Maximum number of removed receivers whose progress is kept for [`SendWindow::take_risen`].
 const RISEN_AND_GONE_MAX: usize = 64;
 
 /// The send window of this peer's stream.
@@ -78,19 +80,19 @@ const RISEN_AND_GONE_MAX: usize = 64;
 pub struct SendWindow {
     receivers: BTreeMap<PeerId, ReceiverProgress>,
     totals: Totals,
-    /// (last number of a batch, bytes up to its end), ascending.
+    /// The last sequence number of each batch and the stream's size up to it, in ascending order.
     marks: VecDeque<(Seq, u64)>,
     issued_bytes: u64,
     head: Seq,
-    /// The greatest number that anybody has confirmed, be it gone since.
+    /// The highest sequence number confirmed by any receiver, including removed ones.
     confirmed: Seq,
     slowest_bytes: u64,
     window_bytes: u64,
     threshold_bytes: u64,
     limit_bytes: u64,
     shrunk_at: Seq,
-    /// Receivers that have confirmed more since that was last asked for: what they had before, and have now.
-    /// Those that went since are among them.
+    /// The previous and current position of each receiver that advanced since the last
+    /// [`SendWindow::take_risen`], including removed receivers.
     risen: BTreeMap<PeerId, (Seq, Seq)>,
     /// Injected bug: records that the window does not wait for count as acknowledged.
     #[cfg(feature = "planted")]
@@ -142,7 +144,8 @@ impl SendWindow {
         if let Some(receiver) = self.receivers.remove(&peer) {
             self.totals.remove(peer, &receiver);
         }
-        // It may have confirmed in this very turn. While nobody asks, they are not collected.
+        // Keep its entry, because it may have acknowledged in this same iteration. Prune only if
+        // the entries are not being collected.
         if self.risen.len() > self.receivers.len() + RISEN_AND_GONE_MAX {
             self.risen.retain(|peer, _| self.receivers.contains_key(peer));
         }
@@ -166,7 +169,7 @@ impl SendWindow {
     pub fn issue(&mut self, last: Seq, bytes: usize, now: Instant) {
         let idle = self.outstanding() == 0;
         for (&peer, receiver) in &mut self.receivers {
-            // A receiver that was behind before is given no more time for it.
+            // A receiver that is already behind does not get its timer reset.
             if idle || receiver.acked == self.head {
                 self.totals.remove(peer, receiver);
                 receiver.progress_at = now;
@@ -216,7 +219,8 @@ impl SendWindow {
         }
     }
 
-    /// Doubles per round trip up to where loss was last met, then creeps.
+    /// Grows the window: exponentially up to the threshold set by the last loss (slow start), then
+    /// linearly.
     fn grow(&mut self, gained: u64) {
         let gained = if self.window_bytes < self.threshold_bytes {
             gained
@@ -256,7 +260,7 @@ impl SendWindow {
     #[must_use]
     pub fn next_check(&self) -> Option<Instant> {
         let &(oldest, _) = self.totals.waiting.first()?;
-        // One nanosecond later than allowed, so that the check then finds it.
+        // The comparison in `leave_behind` is strict, so wake one nanosecond after the limit.
         Some(oldest + LAGGING_AFTER + std::time::Duration::from_nanos(1))
     }
 
@@ -336,19 +340,28 @@ impl SendWindow {
 
     /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
-        assert!(self.slowest_bytes <= self.issued_bytes, "confirmed more than was issued");
-        assert!(self.window_bytes <= self.limit_bytes, "window beyond its limit");
-        assert!(self.marks.len() <= MARKS_MAX, "too many marks");
+        assert!(
+            self.slowest_bytes <= self.issued_bytes,
+            "acknowledged more bytes than were issued"
+        );
+        assert!(self.window_bytes <= self.limit_bytes, "window exceeds its limit");
+        assert!(self.marks.len() <= MARKS_MAX, "too many batch offsets");
         let mut totals = Totals::default();
         for (&peer, receiver) in &self.receivers {
-            assert!(receiver.acked <= self.head, "confirmed beyond the head");
-            assert!(receiver.confirmed <= receiver.acked, "confirmed, and waited for");
-            assert!(receiver.confirmed <= self.confirmed, "confirmed by nobody");
+            assert!(receiver.acked <= self.head, "acknowledged position exceeds head");
+            assert!(
+                receiver.confirmed <= receiver.acked,
+                "confirmed position exceeds acknowledged position"
+            );
+            assert!(
+                receiver.confirmed <= self.confirmed,
+                "receiver position exceeds the highest confirmed"
+            );
             totals.add(peer, receiver, self.head);
         }
         let counts = totals.acked_bytes.least().is_some();
-        assert!(counts || self.outstanding() == 0, "waits for nobody");
-        assert_eq!(totals, self.totals, "receivers and their totals are out of step");
+        assert!(counts || self.outstanding() == 0, "bytes outstanding without an active receiver");
+        assert_eq!(totals, self.totals, "receiver totals out of sync");
     }
 }
 
@@ -396,7 +409,7 @@ mod tests {
         assert!(window.room() > 0);
         assert_eq!(window.lagging(), 1);
         ack(&mut window, B, head, 1_500);
-        assert_eq!(window.lagging(), 0, "caught up, counts again");
+        assert_eq!(window.lagging(), 0, "B has caught up");
         window.check_invariants();
     }
 
@@ -412,7 +425,10 @@ mod tests {
             ack(&mut window, PeerId(peer), head, 4);
             window.remove(PeerId(peer));
         }
-        assert!(window.take_risen().len() <= RISEN_AND_GONE_MAX + 2, "while nobody asks");
+        assert!(
+            window.take_risen().len() <= RISEN_AND_GONE_MAX + 2,
+            "uncollected entries are bounded"
+        );
     }
 
     #[test]
@@ -422,7 +438,7 @@ mod tests {
         ack(&mut window, A, head, 2);
         window.issue(Seq(head.0 + 1), 1_000, at(900));
         assert!(window.leave_behind(at(1_100)), "B has confirmed nothing for a second");
-        assert_eq!(window.lagging(), 1, "A has had 200 ms");
+        assert_eq!(window.lagging(), 1, "A has been behind for only 200 ms");
         window.check_invariants();
     }
 
@@ -432,18 +448,21 @@ mod tests {
         assert!(window.leave_behind(at(1_002)));
         assert_eq!(window.lagging(), 2);
         for n in 1..2_000 {
-            assert!(window.room() > 0, "held up again after {n} batches");
+            assert!(window.room() > 0, "window blocked after {n} batches");
             window.issue(Seq(window.head.0 + 100), 1_000, at(1_002 + n));
             window.check_invariants();
         }
         assert_eq!(window.next_check(), None);
         let head = window.head;
         ack(&mut window, A, head, 4_000);
-        assert_eq!(window.lagging(), 1, "A has caught up, and counts");
+        assert_eq!(window.lagging(), 1, "A has caught up");
         while window.room() > 0 {
             window.issue(Seq(window.head.0 + 100), 1_000, at(4_001));
         }
-        assert!(window.leave_behind(at(5_002)) && window.room() > 0, "once more for a second");
+        assert!(
+            window.leave_behind(at(5_002)) && window.room() > 0,
+            "A lags again after one second"
+        );
     }
 
     #[test]
@@ -458,7 +477,7 @@ mod tests {
         let (boot, applied, buffer) = (Boot(1), Seq(10), 1 << 30);
         let adopted = Ack { boot, applied, highest: applied, buffer, adopted: true };
         window.ack(B, &adopted, at(3));
-        assert!(!window.head_confirmed(), "what it cached before may be older");
+        assert!(!window.head_confirmed(), "an adopted position is not a confirmation");
         window.ack(B, &Ack { adopted: false, ..adopted }, at(4));
         assert!(window.head_confirmed());
         assert!(window.behind().eq([A]));

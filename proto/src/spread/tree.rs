@@ -10,23 +10,23 @@ use crate::limits::{TREE_LEVELS_MAX, TREE_WAYS};
 use crate::rng::{Rng, mix};
 use crate::wire::section::Interval;
 
-/// Everyone: what the origin itself answers for.
+/// The root interval, which the origin itself covers.
 pub(super) const WHOLE: Interval = Interval { lo: 0, hi: u64::MAX, level: 0 };
 
-/// Where a member stands in an origin's order.
+/// Returns a member's position in an origin's hash order.
 #[must_use]
 pub(super) fn place(origin: Origin, member: PeerId) -> u64 {
     mix(origin.peer.0 ^ origin.boot.0.rotate_left(29) ^ member.0.rotate_left(41))
 }
 
-/// The members in the order of the origin whose batches were last split among all: this peer's own.
-/// Of others' it serves a part, and sorts only that.
+/// Splits relay intervals, caching the member order for the origin whose root interval was last
+/// split, which is this peer. For other origins, only the members of a subinterval are sorted.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     whole: Option<(Origin, Vec<(u64, PeerId)>)>,
 }
 
-/// The members whose places lie in an interval, in order.
+/// Returns the members whose positions lie in an interval, in order.
 fn within(origin: Origin, interval: Interval, members: &[PeerId]) -> Vec<(u64, PeerId)> {
     let placed = members.iter().map(|&member| (place(origin, member), member));
     let inside = |&(place, _): &(u64, PeerId)| interval.lo <= place && place <= interval.hi;
@@ -36,7 +36,7 @@ fn within(origin: Origin, interval: Interval, members: &[PeerId]) -> Vec<(u64, P
 }
 
 impl Orders {
-    /// The members changed.
+    /// Discards the cached order after a membership change.
     pub(super) fn clear(&mut self) {
         self.whole = None;
     }
@@ -48,9 +48,11 @@ impl Orders {
         &self.whole.get_or_insert_with(|| (origin, within(origin, WHOLE, members))).1
     }
 
-    /// Splits an interval among the members inside it. Each entry is a member and what it shall
-    /// answer for; together they cover every member of `members` in the interval. The first level
-    /// is doubled: two members get each part.
+    /// Splits an interval among the members inside it.
+    ///
+    /// Returns the relays, each with the subinterval that it must cover. Together they cover every
+    /// member of `members` in the interval. At the first level, each subinterval goes to two relays
+    /// for redundancy.
     pub(super) fn split(
         &mut self,
         origin: Origin,
@@ -68,8 +70,8 @@ impl Orders {
         if interval.level >= TREE_LEVELS_MAX {
             return inside.iter().map(|&(_, member)| (member, None)).collect();
         }
-        // Few enough to serve at once. This also keeps two relays of one part from each leaving a
-        // member to the other: a relay that has seen the batch does not pass it on again.
+        // Send to a small set directly. This also stops two relays of one subinterval from each
+        // delegating to the other, which would lose the batch because duplicates are not relayed.
         let few = interval.level > 0 && inside.len() <= 2 * TREE_WAYS;
         let parts = if few { inside.len() } else { TREE_WAYS.min(inside.len()) };
         let copies = if interval.level == 0 { 2 } else { 1 };
@@ -99,7 +101,8 @@ mod tests {
     use crate::id::Boot;
     use crate::rng::Rng;
 
-    /// Relays from the origin on, every member with its own view, nothing lost on the way.
+    /// Simulates lossless relaying in which each member has its own view. Returns the members
+    /// reached, the packets sent and the largest fan-out.
     fn reached(
         members: &[PeerId],
         view_of: impl Fn(PeerId) -> Vec<PeerId>,
@@ -136,7 +139,7 @@ mod tests {
 
         #[test]
         fn w14_members_known_to_all_are_reached_whatever_else_the_views_hold(n in 100_u64..600, seed: u64) {
-            // Each relay knows some members the others have never heard of.
+            // Each relay knows some members that the others do not.
             let members: Vec<PeerId> = (0..n).map(|i| PeerId(i.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
             let view_of = |at: PeerId| {
                 let mut view = members.clone();
@@ -145,7 +148,7 @@ mod tests {
             };
             let (got, _, _) = reached(&members, view_of, seed);
             let missed = members.iter().filter(|m| !got.contains(m)).count();
-            // A stranger chosen as relay is unknown to nobody who chose it; here they relay too.
+            // The extra members also relay when they are chosen.
             prop_assert_eq!(missed, 0);
         }
     }

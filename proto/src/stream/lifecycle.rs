@@ -37,7 +37,8 @@ impl OriginState {
 }
 
 impl Stream {
-    /// Whether all that is known is applied, the origin is gone, and it has been quiet.
+    /// Returns `true` if the origin is gone, all known records are applied, and neither the head
+    /// nor the state has changed for [`ENDED_AFTER`].
     fn has_ended(&self, now: Instant) -> bool {
         let quiet = |at: Instant| now >= at + ENDED_AFTER;
         self.state != OriginState::Open
@@ -69,7 +70,7 @@ impl Streams {
             }
         }
         self.forgotten.retain(|_, (_, at)| *at + FORGOTTEN_AGE > now);
-        // A process that came and went without a record leaves nothing to agree on.
+        // An empty stream has no ending to agree on, so it is dropped without reports.
         let log = &mut self.log;
         self.streams.retain(|&origin, stream| {
             let empty = stream.head == 0 && stream.has_ended(now);
@@ -130,13 +131,15 @@ impl Streams {
     /// Resumes tracking a forgotten stream from its ending, because its origin has returned.
     pub fn reopen(&mut self, origin: Origin, now: Instant) {
         if self.forgotten.contains_key(&origin) {
-            // Refused only when there is no room, as for any other stream.
+            // Fails only at the stream limit, as for any other stream.
             let _ = self.track(origin, 0, now);
         }
     }
 
-    /// Makes room for one more stream: forgets the one that has been over for longest, if need be
-    /// one that can't be completed, whose missing records then are lost.
+    /// Frees a slot by forgetting the least recently active stream whose origin is gone.
+    ///
+    /// Fully applied streams are preferred. If an incomplete one is evicted, its missing records
+    /// are reported through [`Streams::take_lost`].
     pub(super) fn make_room(&mut self, now: Instant) {
         let over = self.streams.iter().filter(|(_, stream)| stream.state != OriginState::Open);
         let oldest = over.min_by_key(|(_, stream)| (stream.applied < stream.head, stream.moved_at));

@@ -43,15 +43,17 @@ impl LogConfig {
     }
 }
 
-/// Batches that go for their age in one turn: a burst goes as it came, some milliseconds at a time.
+/// Maximum number of batches expired per call, so that a burst expires a few milliseconds of work
+/// at a time.
 const EXPIRE_PER_TURN: usize = 512;
-/// Old summaries are looked for this often.
+/// Interval between sweeps for expired summaries.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
-/// What a batch costs beside its bytes: map nodes, the shared header, the order entry.
+/// Memory overhead of a batch in bytes: map nodes, the shared header and its entry in `order`.
 const BATCH_COST: usize = 128;
 
-/// A batch that takes less, with twice what hashes take for its records, has no keys worth shortening.
+/// A batch's keys are worth hashing only if its size exceeds twice that of the hashes by at least
+/// this many bytes.
 const LONG_BYTES: usize = 256;
 
 fn has_long_keys(batch: &Batch) -> bool {
@@ -60,17 +62,17 @@ fn has_long_keys(batch: &Batch) -> bool {
 
 #[derive(Debug, Default)]
 struct StreamLog {
-    /// Batches without a gap that came one after the other, by the number with which the first of
-    /// them began. Most streams have one such run; what filled a hole has its own.
+    /// Runs of consecutive batches that arrived in order, keyed by the run's original first
+    /// sequence number. Most streams have one run. Batches that fill a gap start their own.
     runs: BTreeMap<u64, VecDeque<Batch>>,
     floor: u64,
     bytes: usize,
-    /// The stream is forgotten: this goes with its last batch.
+    /// Whether the stream is forgotten. If so, this entry is removed with its last batch.
     forgotten: bool,
 }
 
 impl StreamLog {
-    /// The run that a batch from `first` on continues, or begins.
+    /// Returns the key of the run that a batch starting at `first` extends or starts.
     fn run_of(&self, first: u64) -> u64 {
         let ends_before =
             |run: &VecDeque<Batch>| run.back().is_some_and(|last| last.last().0 + 1 == first);
@@ -82,16 +84,16 @@ impl StreamLog {
 #[derive(Debug)]
 pub(super) struct Log {
     streams: BTreeMap<Origin, StreamLog>,
-    /// The run of every batch, in the order of arrival, and when that was. So the next one to go is
-    /// the first of its run.
+    /// The run and arrival time of every batch, in arrival order. The next batch to evict is
+    /// therefore always the first of its run.
     order: VecDeque<(Origin, u64, Instant)>,
-    /// Batches that may have long keys, by their first numbers, in the order of arrival.
+    /// The first sequence numbers of batches that may have long keys, in arrival order.
     long: VecDeque<(Origin, u64)>,
     bytes: usize,
     config: LogConfig,
     summaries: Summaries,
     swept_at: Instant,
-    /// What the last batch to go lay in.
+    /// The buffer of the last evicted batch, kept for reuse.
     spare: Option<Arc<BodyBuffer>>,
 }
 
@@ -114,8 +116,8 @@ impl Log {
         }
     }
 
-    /// A copy of these bytes, for a batch that may come here. In a full log the last one to go makes
-    /// room for it where it lay, if it was as long.
+    /// Copies the bytes of a batch that may be logged, reusing the buffer of the last evicted batch
+    /// if it has the same length.
     pub(super) fn copy_of(&mut self, wire: &[u8]) -> Arc<BodyBuffer> {
         if let Some(mut spare) = self.spare.take()
             && let Some(buffer) = Arc::get_mut(&mut spare)
@@ -129,8 +131,10 @@ impl Log {
         Arc::new(buffer)
     }
 
-    /// Notes where a stream was taken up: nothing below can be supplied, not even what is left of it from
-    /// before it was forgotten, since its numbers may come again.
+    /// Starts a stream's log at `floor`.
+    ///
+    /// Discards batches left from before the stream was forgotten, because their sequence numbers
+    /// may be received again.
     pub(super) fn begin(&mut self, origin: Origin, floor: u64) {
         if let Some(stream) = self.streams.remove(&origin)
             && !stream.runs.is_empty()
@@ -159,7 +163,8 @@ impl Log {
         }
     }
 
-    /// When the batch with a record came, if it is still here. Takes a step for each batch that came since.
+    /// Returns the arrival time of the batch that contains `seq`, if it is still logged. Linear in
+    /// the number of later batches.
     pub(super) fn came_at(&self, origin: Origin, seq: u64) -> Option<Instant> {
         let (&number, run) = self.streams.get(&origin)?.runs.range(..=seq).next_back()?;
         let place = run.partition_point(|batch| batch.last().0 < seq);
@@ -168,8 +173,11 @@ impl Log {
         of_run.nth_back(run.len() - 1 - place).map(|&(.., at)| at)
     }
 
-    /// The oldest batch with long keys goes on with their hashes. Returns whether that made room: one look
-    /// each time, so that many batches with long tags or prefixes, which stay as they are, hold up nobody.
+    /// Replaces the keys of the oldest batch in `long_keys` with their hashes. Returns `true` if
+    /// this freed memory.
+    ///
+    /// Examines one batch per call, so that many batches with long tags or prefixes, which cannot
+    /// be hashed, do not cause a stall.
     fn shorten(&mut self) -> bool {
         let Some((origin, first)) = self.long.pop_front() else { return false };
         let Some(stream) = self.streams.get_mut(&origin) else { return false };
@@ -184,7 +192,7 @@ impl Log {
         true
     }
 
-    /// The oldest batch makes room: from now on only its summary can be had.
+    /// Evicts the oldest batch and adds it to the summaries.
     fn evict(&mut self, now: Instant) {
         let Some((origin, number, _)) = self.order.pop_front() else { return };
         let Some(stream) = self.streams.get_mut(&origin) else { return };
@@ -210,7 +218,7 @@ impl Log {
         self.spare = Some(batch.wire);
     }
 
-    /// Lets go of what is too old. Cheap while nothing is.
+    /// Evicts expired batches and summaries. Cheap if none has expired.
     pub(super) fn expire(&mut self, now: Instant) {
         let oldest = |log: &Self| log.order.front().map(|&(_, _, at)| at);
         for _ in 0..EXPIRE_PER_TURN {
@@ -225,7 +233,7 @@ impl Log {
         }
     }
 
-    /// Records that nobody could supply: what they may have touched is all that is known of them.
+    /// Records the shards that an unrecoverable range may have affected.
     pub(super) fn sum_up(
         &mut self,
         origin: Origin,
@@ -237,7 +245,8 @@ impl Log {
         self.summaries.add(origin, lo, hi, |held| held.merge(touched), now);
     }
 
-    /// A stream is tracked no more. Its batches leave in their turn, since someone may be fetching them.
+    /// Marks a stream as forgotten. Its batches are evicted normally, because a peer may still be
+    /// pulling them.
     pub(super) fn forget(&mut self, origin: Origin) {
         if let Some(stream) = self.streams.get_mut(&origin) {
             stream.forgotten = true;
@@ -247,12 +256,12 @@ impl Log {
         }
     }
 
-    /// What the records from `lo` on touched; see [`Summaries::prefix`].
+    /// Returns the summary of the records from `lo`. See [`Summaries::prefix`].
     pub(super) fn summary(&self, origin: Origin, lo: u64, hi: u64) -> (u64, Option<Touched>) {
         self.summaries.prefix(origin, lo, hi)
     }
 
-    /// The least number from which on the log has what was applied; at least 1.
+    /// Returns the lowest sequence number from which all applied records are logged. At least 1.
     pub(super) fn floor(&self, origin: Origin) -> u64 {
         self.streams.get(&origin).map_or(1, |stream| stream.floor.max(1))
     }
@@ -260,7 +269,7 @@ impl Log {
     pub(super) fn range(&self, origin: Origin, lo: u64, hi: u64) -> impl Iterator<Item = &Batch> {
         let stream = self.streams.get(&origin);
         stream.into_iter().flat_map(move |stream| {
-            // The run that begins below the range may reach into it.
+            // The last run that starts below the range may overlap it.
             let start = stream.runs.range(..=lo).next_back().map_or(lo, |(&run, _)| run);
             stream.runs.range(start..=hi).flat_map(move |(_, run)| {
                 let start = run.partition_point(|batch| batch.last().0 < lo);
@@ -283,15 +292,19 @@ impl Log {
 
     pub(super) fn check_invariants(&self) {
         let batches = || self.streams.values().flat_map(|stream| stream.runs.values()).flatten();
-        assert_eq!(batches().count(), self.order.len(), "each batch has one place in the order");
+        assert_eq!(
+            batches().count(),
+            self.order.len(),
+            "each batch must have one entry in the eviction order"
+        );
         let bytes: usize = batches().map(cost).sum();
-        assert_eq!(bytes, self.bytes, "bytes are counted");
+        assert_eq!(bytes, self.bytes, "byte count out of sync");
         let is_there = |&(origin, first): &(Origin, u64)| {
             self.range(origin, first, first).next().is_some_and(|batch| batch.first.0 == first)
         };
-        assert!(self.long.iter().all(is_there), "long keys are sought in batches that are gone");
+        assert!(self.long.iter().all(is_there), "long-key queue refers to an evicted batch");
         let max = self.config.bytes_max;
-        assert!(self.bytes <= max || self.order.len() == 1, "the budget holds");
+        assert!(self.bytes <= max || self.order.len() == 1, "log exceeds its size limit");
         self.summaries.check_invariants();
     }
 }

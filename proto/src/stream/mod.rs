@@ -68,23 +68,24 @@ pub struct StreamView {
 
 #[derive(Clone, Debug, Default)]
 struct Stream {
-    /// The number after which this peer took it up.
+    /// The position at which this peer started tracking the stream.
     begun: u64,
-    /// Everything up to here is applied.
+    /// The position up to which every record is applied.
     applied: u64,
-    /// What is applied above a hole; every number in it exceeds `applied + 1`.
+    /// Records applied beyond a gap. All are greater than `applied + 1`.
     above: RangeSet,
-    /// The greatest number known to exist; at least `applied` and everything in `above`.
+    /// The highest sequence number known to exist. At least `applied` and everything in
+    /// `out_of_order`.
     head: u64,
-    /// A joiner took it up at a head.
+    /// Whether this peer adopted the stream at a head while joining.
     adopted: bool,
-    /// The greatest number that was known when this peer had joined, or met the stream later.
+    /// The head when this peer finished joining, or when it later first learned of the stream.
     past: u64,
-    /// Who last told us of numbers we lack.
+    /// The peer that most recently revealed missing records.
     revealed_by: Option<PeerId>,
-    /// When `head` last rose.
+    /// When `head` last advanced.
     moved_at: Instant,
-    /// What became of its origin, and since when.
+    /// The state of the origin, which last changed at `state_changed_at`.
     state: OriginState,
     state_at: Instant,
 }
@@ -131,22 +132,24 @@ impl Advanced {
     }
 }
 
-/// All streams this peer knows.
+/// The state of every stream that this peer tracks.
 #[derive(Debug)]
 pub struct Streams {
     own: Origin,
     streams: BTreeMap<Origin, Stream>,
-    /// How many there ever were: it tells that some are new, also where as many went.
+    /// The number of streams ever tracked. Unlike the current count, this reveals new streams even
+    /// if as many were removed.
     taken_up: u64,
     log: Log,
     buckets: [u64; DIGEST_BUCKETS],
     joined: bool,
-    /// Where an earlier process was, if this one goes on from there: it skips nothing then, though it is a joiner.
+    /// The positions of a previous process, after a warm restart. If set, no records are skipped
+    /// while joining.
     resumed: Option<BTreeMap<Origin, u64>>,
     adopted: bool,
-    /// When any head last rose.
+    /// When any head last advanced.
     moved_at: Instant,
-    /// The last numbers of streams that were forgotten, and when.
+    /// The final sequence number of each forgotten stream, and when it was forgotten.
     forgotten: BTreeMap<Origin, (u64, Instant)>,
     lost: Vec<StreamRange>,
     advanced: Advanced,
@@ -159,7 +162,8 @@ pub fn bucket_of(origin: Origin) -> usize {
     usize::try_from(mixed % DIGEST_BUCKETS as u64).expect("invariant: below DIGEST_BUCKETS")
 }
 
-/// What one stream adds to its bucket; zero for an empty stream, which nobody need know.
+/// Returns a stream's contribution to its bucket's fingerprint. Zero for an empty stream, which
+/// peers need not know about.
 fn print_of(origin: Origin, head: u64) -> u64 {
     if head == 0 { 0 } else { mix(mix(origin.peer.0) ^ mix(origin.boot.0).rotate_left(7) ^ head) }
 }
@@ -186,7 +190,7 @@ impl Streams {
         }
     }
 
-    /// Whether a stream that is met is fetched from its beginning.
+    /// Returns `true` if a newly discovered stream is pulled from its start instead of adopted.
     const fn skips_nothing(&self) -> bool {
         self.joined || self.resumed.is_some()
     }
@@ -238,12 +242,12 @@ impl Streams {
         }
     }
 
-    /// Makes sure a stream is tracked, beginning after `applied` when it is new.
+    /// Starts tracking a stream after position `applied`, unless it is already tracked.
     fn track(&mut self, origin: Origin, applied: u64, now: Instant) -> Result<(), DropReason> {
         if self.streams.contains_key(&origin) {
             return Ok(());
         }
-        // First: to make room, another one is forgotten, and that may push this number out.
+        // Read this before evicting: forgetting another stream may displace this entry.
         let known = self.forgotten.get(&origin).map_or(0, |&(number, _)| number);
         let known = known.max(self.resumed_at(origin));
         if self.streams.len() >= STREAMS_MAX {
@@ -253,7 +257,7 @@ impl Streams {
             return Err(DropReason::StreamLimit);
         }
         self.adopted |= applied > 0;
-        // What was forgotten had been applied.
+        // A forgotten stream was fully applied.
         self.forgotten.remove(&origin);
         let (applied, adopted) = (applied.max(known), applied > 0);
         let (moved_at, state_at) = (now, now);
@@ -275,7 +279,7 @@ impl Streams {
 
     /// Logs a local batch, which must begin at [`Streams::next_own`].
     pub fn issue(&mut self, batch: Batch, now: Instant) {
-        debug_assert_eq!(batch.first, self.next_own(), "own numbers are dense");
+        debug_assert_eq!(batch.first, self.next_own(), "local sequence numbers must be contiguous");
         let (own, last) = (self.own, batch.last().0);
         if let Some(stream) = self.streams.get_mut(&own) {
             stream.apply(batch.first.0, last);
@@ -311,7 +315,8 @@ impl Streams {
         now: Instant,
     ) -> Result<Receipt, DropReason> {
         let (first, last) = (batch.first.0, batch.last().0);
-        // A joiner takes up a stream where it meets it; the flush that ends joining covers the rest.
+        // A joining peer adopts a stream at the first batch it sees. The flush that completes
+        // joining covers the earlier records.
         self.track(origin, if self.skips_nothing() { 0 } else { first - 1 }, now)?;
         self.raise_head(origin, last, now);
         let stream = self.streams.get_mut(&origin).ok_or(DropReason::StreamLimit)?;
@@ -346,7 +351,8 @@ impl Streams {
         }
         let pull_all =
             self.skips_nothing() || (head.floor.0 <= 1 && head.head.0 <= JOIN_PULL_RECORDS_MAX);
-        // Those of peers that come are known before they have records.
+        // A peer that joins later is tracked before it has records, so an untracked stream is an
+        // old one.
         let is_old = !self.streams.contains_key(&head.origin);
         self.track(head.origin, if pull_all { 0 } else { head.head.0 }, now)?;
         self.raise_head(head.origin, head.head.0, now);
@@ -374,7 +380,7 @@ impl Streams {
         self.streams.get(&origin)?.revealed_by
     }
 
-    /// Returns up to `most` missing ranges of a stream, in ascending order.
+    /// Returns up to `limit` missing ranges of a stream, in ascending order.
     #[must_use]
     pub fn missing(&self, origin: Origin, most: usize) -> Vec<(Seq, Seq)> {
         self.streams.get(&origin).map_or_else(Vec::new, |stream| {
@@ -529,9 +535,9 @@ impl Streams {
         self.moved_at >= since
     }
 
-    /// Returns up to `most` heads that have advanced since `since`.
+    /// Returns up to `limit` heads that have advanced since `since`.
     pub fn moved_since(&self, since: Instant, most: usize) -> impl Iterator<Item = Head> {
-        // A quiet mesh of many streams is not searched for each packet.
+        // Avoid scanning every stream for each packet while the mesh is idle.
         let streams = (self.moved_at >= since).then_some(&self.streams);
         streams
             .into_iter()
@@ -572,17 +578,23 @@ impl Streams {
         let mut buckets = [0; DIGEST_BUCKETS];
         for (&origin, stream) in &self.streams {
             stream.above.check_invariants();
-            assert!(stream.applied <= stream.head, "{origin}: applied beyond its head");
-            assert!(stream.above.last().unwrap_or(0) <= stream.head, "{origin}: above its head");
-            assert!(!stream.above.contains(stream.applied + 1), "{origin}: mark not advanced");
-            assert!(stream.above.ranges() <= GAPS_MAX + 1, "{origin}: too many holes");
+            assert!(stream.applied <= stream.head, "{origin}: applied position exceeds head");
+            assert!(
+                stream.above.last().unwrap_or(0) <= stream.head,
+                "{origin}: applied range exceeds head"
+            );
+            assert!(
+                !stream.above.contains(stream.applied + 1),
+                "{origin}: applied position not advanced"
+            );
+            assert!(stream.above.ranges() <= GAPS_MAX + 1, "{origin}: too many gaps");
             buckets[bucket_of(origin)] ^= print_of(origin, stream.head);
         }
-        assert_eq!(buckets, self.buckets, "fingerprint out of step");
+        assert_eq!(buckets, self.buckets, "fingerprint out of sync");
         assert!(self.streams.len() <= STREAMS_MAX, "too many streams");
         assert!(self.forgotten.len() <= FORGOTTEN_MAX, "too many forgotten streams");
         let tracked = |origin| self.streams.contains_key(origin);
-        assert!(!self.forgotten.keys().any(tracked), "forgotten, and tracked");
+        assert!(!self.forgotten.keys().any(tracked), "stream is both forgotten and tracked");
         self.log.check_invariants();
     }
 }

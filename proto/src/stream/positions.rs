@@ -43,7 +43,7 @@ impl Streams {
         self.resumed = Some(all.map(|(&origin, &Seq(applied))| (origin, applied)).collect());
     }
 
-    /// Up to where an earlier process had applied a stream.
+    /// Returns the position up to which the previous process had applied a stream.
     pub(super) fn resumed_at(&self, origin: Origin) -> u64 {
         let resumed = self.resumed.as_ref().and_then(|resumed| resumed.get(&origin));
         resumed.copied().unwrap_or_default()
@@ -57,7 +57,7 @@ impl Streams {
         let applied = self.all_marks().map(|(origin, applied, _)| (origin, applied));
         let forgotten = self.all_forgotten().map(|(origin, last, _)| (origin, last));
         let forgotten: BTreeMap<Origin, Seq> = forgotten.collect();
-        // Of what is forgotten more is applied than the process before had.
+        // A forgotten stream's final position supersedes the one saved by the previous process.
         let is_tracked = |(origin, _): &(Origin, Seq)| !forgotten.contains_key(origin);
         let applied = before.chain(applied).filter(is_tracked).collect();
         Marks { applied, forgotten }

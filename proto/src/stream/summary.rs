@@ -18,19 +18,20 @@ use crate::wire::push::PushRecord;
 use crate::wire::record::RecordKind;
 use crate::wire::value::{ValueChange, ValueRecord};
 
-/// What a summary costs beside its ranges and namespaces.
+/// Memory overhead of a summary in bytes, excluding its ranges and namespaces.
 const SUMMARY_COST: usize = 128;
 const RANGE_COST: usize = 16;
-/// A set of shards, the name, and their place in a map.
+/// Memory per namespace: a shard set, the name and a map entry.
 const NAMESPACE_COST: usize = 32 + 64 + 48;
-/// Joined summaries with more ranges than this are not worth their memory: the older one goes.
+/// Maximum number of ranges in a merged summary. Beyond this, the older summary is dropped to save
+/// memory.
 const JOINED_RANGES_MAX: usize = 4 * SUMMARY_RANGES_MAX;
 
 #[derive(Debug)]
 struct Summary {
     numbers: RangeSet,
     touched: Touched,
-    /// When its latest record left the log.
+    /// When its latest record was evicted.
     at: Instant,
 }
 
@@ -52,7 +53,8 @@ impl Summary {
     }
 }
 
-/// Adds what the records of a logged batch touch: it was opened before it came into the log.
+/// Adds the shards that a logged batch affects to `touched`. The batch was validated before it was
+/// logged.
 pub(super) fn touch(batch: &Batch, hasher: &KeyHasher, touched: &mut Touched) {
     let Some(body) = batch.reopen() else {
         *touched = Touched::everything();
@@ -83,10 +85,10 @@ pub(super) fn touch(batch: &Batch, hasher: &KeyHasher, touched: &mut Touched) {
                     }
                 }
             }
-            // These come all the time, and touch nothing.
+            // Lease renewals are frequent and invalidate nothing.
             (RecordKind::Lease, Records::Texts(texts))
                 if texts.iter().all(|text| LeaseRecord::only_keeps(text)) => {}
-            // Which keys they cover is not known here.
+            // The keys that other records cover are unknown here.
             _ => shards = ShardSet::ALL,
         }
         touched.add_by_name(run.namespace, &shards);
@@ -95,7 +97,7 @@ pub(super) fn touch(batch: &Batch, hasher: &KeyHasher, touched: &mut Touched) {
 
 #[derive(Debug)]
 pub(super) struct Summaries {
-    /// By stream, in the order in which their records left the log.
+    /// The summaries of each stream, in eviction order.
     streams: BTreeMap<Origin, VecDeque<Summary>>,
     bytes: usize,
     bytes_max: usize,
@@ -106,7 +108,8 @@ impl Summaries {
         Self { streams: BTreeMap::new(), bytes: 0, bytes_max }
     }
 
-    /// Takes in that records `lo..=hi` can no longer be supplied; `touch` adds what they touched.
+    /// Records that `lo..=hi` is unavailable. `add_shards` adds the shards that those records
+    /// affected.
     pub(super) fn add(
         &mut self,
         origin: Origin,
@@ -122,7 +125,7 @@ impl Summaries {
             self.bytes += summary.bytes();
             of_stream.push_back(summary);
         }
-        let open = of_stream.back_mut().expect("invariant: one was added if there was none");
+        let open = of_stream.back_mut().expect("invariant: a summary was pushed if there was none");
         self.bytes -= open.bytes();
         open.take_in(lo, hi, touch, now);
         self.bytes += open.bytes();
@@ -131,8 +134,8 @@ impl Summaries {
         }
     }
 
-    /// Frees some memory: joins the two oldest summaries of the stream that has most, or drops the
-    /// oldest of all when no stream has two.
+    /// Frees memory by merging the two oldest summaries of the stream that has the most. If no
+    /// stream has two, drops the oldest summary.
     fn degrade(&mut self) {
         let Some((&origin, of_stream)) = self.streams.iter_mut().max_by_key(|(_, all)| all.len())
         else {
@@ -155,7 +158,7 @@ impl Summaries {
         self.forget(oldest.map_or(origin, |(_, origin)| origin));
     }
 
-    /// Drops what has been kept for [`SUMMARY_AGE`].
+    /// Drops summaries older than [`SUMMARY_AGE`].
     pub(super) fn expire(&mut self, now: Instant) {
         let bytes = &mut self.bytes;
         self.streams.retain(|_, of_stream| {
@@ -166,15 +169,15 @@ impl Summaries {
         });
     }
 
-    /// Drops all of a stream.
+    /// Drops all summaries of a stream.
     pub(super) fn forget(&mut self, origin: Origin) {
         for summary in self.streams.remove(&origin).into_iter().flatten() {
             self.bytes -= summary.bytes();
         }
     }
 
-    /// What the records from `lo` on touched, up to where that is known or up to where it begins to
-    /// be known; at most up to `hi`.
+    /// Returns the end of the longest prefix of `lo..=hi` that is either fully summarised or not
+    /// summarised at all, and the affected shards in the first case.
     pub(super) fn prefix(&self, origin: Origin, lo: u64, hi: u64) -> (u64, Option<Touched>) {
         let mut known = RangeSet::new();
         let of_stream = || self.streams.get(&origin).into_iter().flatten();
@@ -187,7 +190,7 @@ impl Summaries {
         let end = known.gaps(lo, hi).next().map_or(hi, |(from, _)| from - 1);
         let mut touched = Touched::default();
         for summary in of_stream() {
-            // A number can leave the log twice; what either time touched counts.
+            // A sequence number can be evicted twice, so merge every summary that overlaps.
             if summary.numbers.iter().any(|(from, to)| from <= end && lo <= to) {
                 touched.merge(&summary.touched);
             }
@@ -201,8 +204,8 @@ impl Summaries {
 
     pub(super) fn check_invariants(&self) {
         let all = || self.streams.values().flatten();
-        assert_eq!(all().map(Summary::bytes).sum::<usize>(), self.bytes, "bytes are counted");
-        assert!(self.bytes <= self.bytes_max, "the budget holds");
+        assert_eq!(all().map(Summary::bytes).sum::<usize>(), self.bytes, "byte count out of sync");
+        assert!(self.bytes <= self.bytes_max, "summaries exceed their size limit");
         for summary in all() {
             summary.numbers.check_invariants();
             summary.touched.check_invariants();
@@ -243,7 +246,11 @@ mod tests {
         summaries.add(origin(1), 41, 50, touching("c", 3), NOW);
         assert_eq!(summaries.prefix(origin(1), 1, 100), (10, None));
         let (end, touched) = summaries.prefix(origin(1), 15, 100);
-        assert_eq!((end, touched.unwrap().within().len()), (30, 3), "one summary holds all three");
+        assert_eq!(
+            (end, touched.unwrap().within().len()),
+            (30, 3),
+            "one summary covers all three ranges"
+        );
         assert_eq!(summaries.prefix(origin(1), 31, 35), (35, None));
         assert_eq!(summaries.prefix(origin(1), 31, 45), (40, None));
         assert_eq!(summaries.prefix(origin(2), 1, 9), (9, None));
@@ -276,14 +283,21 @@ mod tests {
         }
         let (end, old) = summaries.prefix(origin(1), 1, 1_024_000);
         assert_eq!(end, 1_024_000);
-        assert!(old.unwrap().within().all(|(_, shards)| shards.is_all()), "coarse, but known");
+        assert!(
+            old.unwrap().within().all(|(_, shards)| shards.is_all()),
+            "merged summaries keep their coverage"
+        );
         let (_, recent) = summaries.prefix(origin(1), 999 * 1_024 + 1, 1_024_000);
         assert_eq!(recent.unwrap().within().map(|(_, shards)| shards.len()).sum::<usize>(), 1);
         for who in 2..100 {
             summaries.add(origin(who), 1, 1_024, touching("a", 1), NOW + Duration::from_secs(who));
             summaries.check_invariants();
         }
-        assert_eq!(summaries.prefix(origin(1), 1, 9), (9, None), "the oldest stream went first");
+        assert_eq!(
+            summaries.prefix(origin(1), 1, 9),
+            (9, None),
+            "the oldest stream is dropped first"
+        );
         assert!(summaries.prefix(origin(99), 1, 9).1.is_some());
     }
 

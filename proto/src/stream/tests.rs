@@ -1,4 +1,4 @@
-//! Marks, holes, the log and the fingerprint against simple models.
+//! Tests of applied positions, gaps, the log and fingerprints, some against simple models.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,7 @@ proptest! {
     fn marks_and_holes_agree_with_a_set_of_numbers(
         events in prop::collection::vec((0_u64..3, 0_u64..30, any::<bool>()), 1..120),
     ) {
-        // Batches of three records, in any order, with repeats and with heads heard in between.
+        // Batches of three records in any order, with duplicates and interleaved heads.
         let mut streams = joined(1 << 20);
         let mut model: BTreeMap<u64, (BTreeSet<u64>, u64)> = BTreeMap::new();
         for (who, at, is_head) in events {
@@ -92,7 +92,7 @@ fn the_log_keeps_its_budget_and_tells_its_floor() {
 
 #[test]
 fn long_keys_are_kept_by_their_hashes_before_a_full_log_lets_any_record_go() {
-    // 300 keys of two kilobytes that don't compress, three times what the log holds, among hashes.
+    // 300 incompressible 2 kB keys, three times the log's capacity, alternating with hashed keys.
     let (mut streams, users) = (joined(200_000), Namespace::new("users").unwrap());
     let key = |n: u64| (0..2_000).map(|at| mix(n << 32 | at).to_le_bytes()[0]).collect::<Vec<u8>>();
     for n in 0..300 {
@@ -103,7 +103,7 @@ fn long_keys_are_kept_by_their_hashes_before_a_full_log_lets_any_record_go() {
     }
     streams.check_invariants();
     assert_eq!(streams.own_head().floor, Seq(1));
-    assert_eq!(streams.logged(origin(0), Seq(1), Seq(600)).count(), 600, "nothing has left");
+    assert_eq!(streams.logged(origin(0), Seq(1), Seq(600)).count(), 600, "no batch is evicted");
     let hasher = log(0).hasher;
     for (n, is_short) in [(0, true), (299, false)] {
         let number = Seq(2 * n + 1);
@@ -125,7 +125,7 @@ fn a_joiner_adopts_long_streams_at_their_head_and_pulls_short_ones() {
     assert_eq!(streams.marks(origin(1)).0, Seq(1_000_000));
     assert!(streams.finish_joining(), "skipped records must flush");
     let late = Head { origin: origin(3), head: Seq(1_000_000), floor: Seq(1) };
-    assert!(streams.hear(late, PeerId(1), NOW).unwrap(), "later streams are owed from the start");
+    assert!(streams.hear(late, PeerId(1), NOW).unwrap(), "later streams are pulled from the start");
     assert!(!streams.finish_joining());
 }
 
@@ -154,7 +154,7 @@ fn holes_are_bounded_and_the_rest_is_pulled_later() {
         }
     }
     assert_eq!(refused, 2_000 - GAPS_MAX);
-    assert_eq!(streams.marks(origin(1)).1, Seq(4_000), "the head is known all the same");
+    assert_eq!(streams.marks(origin(1)).1, Seq(4_000), "the head still advances");
     streams.check_invariants();
 }
 
@@ -168,7 +168,7 @@ fn what_leaves_the_log_for_its_age_or_its_size_is_summed_up() {
         builder.finish(Seq(first), Hlc(0))
     };
     let age = LogConfig::new(ClusterName::new("test").unwrap().key_hasher()).age_max;
-    // A batch takes some 200 bytes: the one log is full at a thousand, the other never.
+    // A batch takes about 200 bytes, so the first log holds 1,000 and the second never fills.
     for (log_bytes, leaves_at) in [(200_000, NOW), (1 << 30, NOW + age)] {
         let mut streams = joined(log_bytes);
         for n in 1..=2_000 {
@@ -209,13 +209,17 @@ fn a_full_table_forgets_what_has_been_over_for_longest_and_tells_what_was_lost_w
         streams.hear(heard, PeerId(1), at(who)).unwrap();
     }
     let one_more = |streams: &mut Streams, who| streams.receive(origin(who), batch(1, 1), at(who));
-    assert_eq!(one_more(&mut streams, 100_000), Err(DropReason::StreamLimit), "all are live");
+    assert_eq!(
+        one_more(&mut streams, 100_000),
+        Err(DropReason::StreamLimit),
+        "all origins are live"
+    );
     streams.review(at(20_000), |origin| {
         if origin.peer.0 < 9 { OriginState::Down } else { OriginState::Open }
     });
     for who in 100_000..100_007 {
         assert_eq!(one_more(&mut streams, who), Ok(Receipt::Fresh));
-        assert_eq!(streams.take_lost(), [], "complete ones go first");
+        assert_eq!(streams.take_lost(), [], "complete streams are evicted first");
         streams.check_invariants();
     }
     assert_eq!(streams.forgotten(origin(1)), Some(Seq(1)));
@@ -233,14 +237,18 @@ fn a_forgotten_stream_is_reopened_by_a_higher_number_only() {
     streams.check_invariants();
     assert_eq!(streams.fingerprint(), joined(1 << 20).fingerprint());
     let logged = |streams: &Streams| streams.logged(origin(1), Seq(1), Seq(20)).count();
-    assert_eq!(logged(&streams), 1, "someone may still be fetching it");
+    assert_eq!(logged(&streams), 1, "batches stay available for pulls");
     let head = |n| Head { origin: origin(1), head: Seq(n), floor: Seq(1) };
     assert_eq!(streams.hear(head(9), PeerId(1), NOW), Ok(false));
     assert_eq!(streams.origin_state(origin(1)), None);
-    assert_eq!(streams.applied_within(origin(1), Seq(1), Seq(20)).count(), 9, "not absent: gone");
+    assert_eq!(
+        streams.applied_within(origin(1), Seq(1), Seq(20)).count(),
+        9,
+        "still counts as applied"
+    );
     assert_eq!(streams.hear(head(11), PeerId(1), NOW), Ok(true));
     assert_eq!(streams.missing(origin(1), 9), [(Seq(10), Seq(11))]);
-    assert_eq!(logged(&streams), 0, "its numbers may come again");
+    assert_eq!(logged(&streams), 0, "reopening discards old batches");
     streams.check_invariants();
 }
 
@@ -263,8 +271,8 @@ fn what_a_process_goes_on_from_is_never_less_than_what_the_one_before_had() {
     streams.resume(&before);
     let head = Head { origin: ended, head: Seq(6), floor: Seq(1) };
     assert_eq!(streams.hear(head, PeerId(9), NOW), Ok(true));
-    assert_eq!(streams.missing(ended, 9), [(Seq(4), Seq(6))], "it goes on from there");
-    assert_eq!(streams.marks(silent), (Seq(0), Seq(0)), "nobody has named it");
+    assert_eq!(streams.missing(ended, 9), [(Seq(4), Seq(6))], "resumes from the saved position");
+    assert_eq!(streams.marks(silent), (Seq(0), Seq(0)), "not tracked until a peer mentions it");
     streams.finish_joining();
     streams.receive(ended, batch(4, 3), NOW).unwrap();
     streams.forget(ended, NOW);

@@ -1,4 +1,4 @@
-//! Hosts whose addresses change, hosts with several, and peers that tell others the wrong one.
+//! Tests of address changes, multihomed hosts and wrongly advertised addresses.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::event::Reach;
 use crate::id::Boot;
 
-/// An address of another network.
+/// Returns an address on another network.
 fn other(last: u8) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, last], 7946))
 }
@@ -19,7 +19,7 @@ fn told(net: &Net, index: usize) -> SocketAddr {
     net.peer(index).node.config().addr
 }
 
-/// Tells a node which addresses its host has.
+/// Sets the addresses of a node's host.
 fn set_addresses(net: &mut Net, index: usize, addresses: &[SocketAddr]) {
     let now = net.now();
     net.node(index).set_addresses(now, addresses.to_vec());
@@ -34,14 +34,12 @@ fn a_peer_whose_host_gets_another_address_stays_and_loses_nothing() {
     publish(&mut net, 1, 20);
     net.run_for(2 * SECOND);
     set_addresses(&mut net, 1, &[other(1)]);
-    net.run_while("all have everything", SECOND, |net| {
-        net.all_agree_on_members() && net.converged()
-    });
+    net.run_while("converged", SECOND, |net| net.all_agree_on_members() && net.converged());
     assert_eq!(told(&net, 1), other(1));
     let boots = net.peer(1).node.streams().map(|stream| stream.origin.boot);
-    assert!(boots.eq([Boot(1); 4]), "nobody was restarted");
+    assert!(boots.eq([Boot(1); 4]), "no generation changed");
     assert_eq!(flushes(&net), 0);
-    // The others know it under the new address, and none of them was told of it by itself.
+    // The other peers learned the new address from the mesh, without being reconfigured.
     publish(&mut net, 1, 20);
     net.run_while("converged", SECOND, Net::converged);
 }
@@ -61,7 +59,7 @@ fn a_host_that_was_without_network_for_minutes_is_back_at_once_with_a_new_addres
 #[test]
 fn peers_that_tell_the_wrong_one_of_their_addresses_learn_it_from_those_who_find_them() {
     for wrong in [0, 1] {
-        // The seed, or who asks it: the default route of its host leads elsewhere.
+        // Either the seed or the joining peer advertises an address on an unrelated network.
         let mut net = Net::new(63);
         for index in 0..2 {
             let mut config = config(index, 1);
@@ -79,7 +77,7 @@ fn peers_that_tell_the_wrong_one_of_their_addresses_learn_it_from_those_who_find
 #[test]
 fn a_mesh_that_works_is_left_as_it_is() {
     let mut net = joined(64, 2);
-    // One host is found at a second address by somebody who then comes in by the first.
+    // A new peer discovers the host at its second address, but can also reach the first.
     net.places.insert(0, vec![addr(0), other(1)]);
     set_addresses(&mut net, 0, &[addr(0), other(1)]);
     net.start(2, config(2, 1), &[other(1)]);
@@ -97,7 +95,7 @@ fn who_was_given_a_wrong_address_to_tell_and_who_it_asks_both_know_why_it_is_alo
     net.run_for(60 * SECOND);
     assert_eq!((net.peer(2).node.live_members(), told(&net, 2)), (0, other(7)));
     let now = net.now();
-    let answered = net.peer(2).node.answered(now).expect("the seed answers");
+    let answered = net.peer(2).node.answered(now).expect("the seed should reply");
     assert_eq!((answered.by.name.as_str(), answered.to), ("peer-0", addr(2)));
     let unreached: Vec<_> = net.peer(0).node.unreached(now).collect();
     assert_eq!(unreached.len(), 1, "{unreached:?}");
@@ -109,7 +107,7 @@ fn nobody_makes_a_peer_tell_an_address_that_its_host_does_not_have() {
     let mut net = Net::new(66);
     net.start(0, config(0, 1), &[addr(1)]);
     set_addresses(&mut net, 0, &[addr(0)]);
-    // Its packets pass a translator: others see it elsewhere, and that leads nobody back.
+    // Behind NAT, other peers observe an address that the host does not have.
     net.places.insert(0, vec![other(3)]);
     net.start(1, config(1, 1), &[]);
     net.run_for(30 * SECOND);
@@ -138,13 +136,13 @@ fn who_has_one_ip_version_only_joins_those_who_have_both_and_tell_the_other() {
     net.run_while("converged", SECOND, Net::converged);
     net.run_for(60 * SECOND);
     assert!(net.all_agree_on_members());
-    // Its seeds are all of the other version by now. The others find it, and have to be told that they
-    // were declared down.
+    // Its only seed is now IPv6, so the other peers must find it, and it must be able to tell them
+    // that they were declared down.
     let now = net.now();
     net.node(2).set_seeds(now, vec![ipv6(1)]);
     net.cut(&[2], &[0, 1], true);
     net.run_for(60 * SECOND);
     assert_eq!(net.peer(2).node.live_members(), 0);
     net.cut(&[2], &[0, 1], false);
-    net.run_while("members agree after the split", 40 * SECOND, Net::all_agree_on_members);
+    net.run_while("members agree after the partition", 40 * SECOND, Net::all_agree_on_members);
 }

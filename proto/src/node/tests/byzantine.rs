@@ -1,4 +1,4 @@
-//! A process that has the key and says what no working peer says.
+//! Tests with a faulty peer that has the mesh key but violates the protocol.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::wire::section::{
     self, BatchHead, Challenge, Cookie, Head, Heads, Kind, Response, WholeBatch,
 };
 
-/// Someone with the key who makes packets by hand.
+/// A sender that has the key and crafts its own packets.
 struct Byzantine {
     gate: Gate,
     sender: SenderId,
@@ -29,7 +29,7 @@ struct Byzantine {
 }
 
 impl Byzantine {
-    /// Proves itself to `peer`.
+    /// Completes the cookie challenge with `peer`.
     fn meet(net: &mut Net, peer: usize, origin: Origin) -> Self {
         let (sender, cluster) = ([0xee; 16], ClusterName::new("test").unwrap());
         let gate = Gate::new(sender, &cluster, Suite::Aes256Gcm, net.keys.clone());
@@ -40,7 +40,8 @@ impl Byzantine {
             section::put(body, Kind::Directory, 0, 0, |out| out.resize(out.len() + 100, 0))
         });
         let challenge = net.recording.take().unwrap().into_iter().find(|(_, to, _)| *to == addr);
-        let cookie = byzantine.cookie(&challenge.expect("a stranger is challenged").2);
+        let cookie =
+            byzantine.cookie(&challenge.expect("an unverified sender should be challenged").2);
         byzantine.say(net, peer, |body| Response { cookie }.put(body));
         byzantine
     }
@@ -61,7 +62,7 @@ impl Byzantine {
         challenge.cookie
     }
 
-    /// Returns the packet's bytes.
+    /// Sends a packet and returns its size in bytes.
     fn say(&mut self, net: &mut Net, to: usize, fill: impl FnOnce(&mut Vec<u8>)) -> usize {
         let (suite, key_id) = self.gate.method(None);
         let header = Header {
@@ -84,12 +85,12 @@ impl Byzantine {
     }
 }
 
-/// Boots are calendar microseconds, as drivers choose them.
+/// Returns an encrypted mesh whose generations are wall-clock microseconds, as in real drivers.
 fn calendar_mesh(seed: u64, n: usize) -> Net {
     calendar_mesh_with(seed, n, None)
 }
 
-/// The same, with logs that forget after a while.
+/// Like [`wall_clock_mesh`], with an optional log age limit.
 fn calendar_mesh_with(seed: u64, n: usize, log_age: Option<Duration>) -> Net {
     let mut net = Net::new(seed);
     net.keys = Keyring::new([Key::from_bytes([1; 32])]).unwrap();
@@ -124,7 +125,8 @@ fn heads_that_cannot_be_true_move_nothing_and_end_in_quarantine() {
     }
     assert_eq!(quarantined(&net, 2), [own.peer]);
     assert!(drops(&net, 2, DropReason::Implausible) > 100);
-    // What could be true is not believed about others any more, but it is about itself.
+    // Even plausible claims about other peers are now ignored, but its own stream is still
+    // accepted.
     let before = net.peer(2).node.open_repairs();
     byzantine.say(&mut net, 2, |body| Heads::new(0, &[head(other, 5_000)]).put(body));
     assert_eq!(net.peer(2).node.open_repairs(), before);
@@ -134,7 +136,7 @@ fn heads_that_cannot_be_true_move_nothing_and_end_in_quarantine() {
     net.run_while("converged", SECOND, Net::converged);
     assert_eq!(flushes(&net), 0);
     net.run_for(61 * SECOND);
-    assert!(quarantined(&net, 2).is_empty(), "it ends");
+    assert!(quarantined(&net, 2).is_empty(), "quarantine should expire");
 }
 
 #[test]
@@ -170,7 +172,7 @@ fn what_is_gone_is_flushed_for_though_the_only_witnesses_are_in_quarantine() {
     assert_eq!(quarantined(&net, 3).len(), 2);
     net.cut(&[3], &[0, 1, 2], false);
     publish(&mut net, 0, 1);
-    net.run_while("given up", 10 * SECOND, |net| {
+    net.run_while("range abandoned", 10 * SECOND, |net| {
         net.peer(3).node.marks() == net.peer(0).node.marks()
     });
     assert_eq!(net.peer(3).node.stats().flushes.iter().sum::<u64>(), 1);
@@ -208,7 +210,7 @@ fn storms_of_pulls_and_joins_are_answered_at_a_rate() {
         byzantine.say(&mut net, 0, |body| Heads::new(Heads::WANTED, &[]).put(body));
     }
     let answered = net.peer(0).node.stats().pulls_answered - answered;
-    assert!((4_096..4_300).contains(&answered), "{answered} of 6,000 within a moment");
+    assert!((4_096..4_300).contains(&answered), "{answered} of 6,000 pulls answered");
     assert!(drops(&net, 0, DropReason::Throttled) > 7_000);
 }
 
@@ -229,14 +231,14 @@ fn a_calendar_far_ahead_is_reported_and_its_peer_is_believed_all_the_same() {
     }
     assert_eq!(net.peer(0).node.stats().stamps_ahead, 100);
     assert_eq!(net.peer(0).node.clocks_ahead(net.now()).collect::<Vec<_>>(), [own.peer]);
-    assert_eq!(quarantined(&net, 0), [], "ours may be behind");
-    assert!(net.peer(0).has_all(own, 100), "an invalidation may always apply");
+    assert_eq!(quarantined(&net, 0), [], "the local clock may be behind");
+    assert!(net.peer(0).has_all(own, 100), "invalidations apply regardless of the clock");
 }
 
 #[test]
 fn whatever_a_sender_says_from_another_address_is_answered_with_less() {
     let mut net = calendar_mesh(47, 3);
-    // Not a member: what it says of its own stream is confirmed to the address it came from.
+    // The sender is not a member, so acknowledgements go to its source address.
     let own = Origin { peer: PeerId(77), boot: Boot(net.now().wall.as_micros()) };
     let mut byzantine = Byzantine::meet(&mut net, 2, own);
     publish(&mut net, 1, 5);
@@ -252,11 +254,11 @@ fn whatever_a_sender_says_from_another_address_is_answered_with_less() {
     let from = Identity { name, addr: ip, ..net.peer(0).node.members().next().unwrap().0.clone() };
     let hello = Hello { kind: HelloKind::Request, nonce: 1, from, seen: None, to: Some(addr(2)) };
     let says: [(&str, Fill<'_>); 5] = [
-        ("a greeting", &|out| section::put(out, Kind::Hello, 0, 0, |out| hello.encode(out))),
+        ("a hello", &|out| section::put(out, Kind::Hello, 0, 0, |out| hello.encode(out))),
         ("a probe", small),
         ("a beacon", &|out| Heads::new(Heads::ACK_WANTED, &[head(own, 0)]).put(out)),
         ("a forgotten stream", &|out| Heads::new(0, &[gone]).put(out)),
-        ("much at once", &|out| {
+        ("several sections", &|out| {
             Heads::new(Heads::ACK_WANTED, &[gone]).put(out);
             small(out);
         }),
@@ -264,7 +266,7 @@ fn whatever_a_sender_says_from_another_address_is_answered_with_less() {
     for proven in [true, false] {
         let mut answered = 0;
         for (n, (what, fill)) in (1..).zip(says) {
-            // Heads that moved lately would go along with an answer.
+            // Advance heads, so that a response would piggyback them.
             (0..3).for_each(|index| {
                 if index != 1 {
                     publish(&mut net, index, 1)
@@ -282,6 +284,6 @@ fn whatever_a_sender_says_from_another_address_is_answered_with_less() {
             assert!(proven || back <= bytes, "{what}: {back} bytes for {bytes}");
             answered += back;
         }
-        assert!(!proven || answered > 300, "these are answered where the address is proven");
+        assert!(!proven || answered > 300, "a verified address should get responses");
     }
 }

@@ -1,4 +1,4 @@
-//! What is refused, and what finds no room to be said, is counted where it belongs.
+//! Tests of the counters for rejected packets and queue overflows.
 
 use super::*;
 use crate::clock::hlc::Hlc;
@@ -20,7 +20,7 @@ fn identity(name: &str, host: usize) -> Identity {
     }
 }
 
-/// Hands peer 0 what a process of this name says to it, by way of peer 1, whom it believes.
+/// Delivers a SWIM message from a process named `name` to peer 0, through the verified peer 1.
 fn say_as(net: &mut Net, name: &str) {
     let now = net.now;
     let mut stranger = Membership::new(identity(name, 9), MemberConfig::default(), 1, now);
@@ -29,7 +29,8 @@ fn say_as(net: &mut Net, name: &str) {
         match stranger.poll_transmit() {
             Some(said) if matches!(said.body, MemberBody::Swim(_)) => break said.body,
             Some(_) => {}
-            None => stranger.handle_timeout(stranger.poll_timeout().expect("it probes")),
+            None => stranger
+                .handle_timeout(stranger.poll_timeout().expect("a probe should be scheduled")),
         }
     };
     let transmit = MemberTransmit { to: Target::Addr(addr(0)), peer: None, body: swim };
@@ -61,7 +62,7 @@ fn what_finds_a_full_queue_is_counted_by_queue() {
     let unsaid = |net: &Net| net.peer(0).node.stats().unsaid;
     assert_eq!(unsaid(&net), [0; 3]);
 
-    // Nobody polls.
+    // Fill the queues without polling.
     let node = net.node(0);
     (0..=CONTROL_QUEUE_MAX).for_each(|_| node.control.farewell(addr(1), Seq(1)));
     (0..5_000).for_each(|_| node.membership.send_hello(now, addr(1)));

@@ -1,4 +1,4 @@
-//! Two live processes with one name.
+//! Tests of two live processes that have the same name.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn of_two_live_processes_with_one_name_one_takes_another_and_both_go_on() {
     let mut twin = config(3, 50);
     twin.name = config(2, 1).name;
     net.start(3, twin, &[addr(0)]);
-    // Both write all the while, as much as fills any window that nobody confirms.
+    // Publish enough to fill any send window that receives no acknowledgements.
     for round in 0..2_000 {
         for index in 0..4 {
             (0..100).for_each(|n| net.enqueue(index, round * 100 + n));
@@ -16,13 +16,14 @@ fn of_two_live_processes_with_one_name_one_takes_another_and_both_go_on() {
         }
         net.run_for(Duration::from_millis(1));
     }
-    net.run_while("all have everything", 10 * SECOND, |net| {
+    net.run_while("converged", 10 * SECOND, |net| {
         net.live().all(|index| net.peer(index).queue.is_empty())
             && net.all_agree_on_members()
             && net.converged()
     });
     let names = [2, 3].map(|index| net.peer(index).node.config().name.to_string());
-    // The older one, unless it first hears of the other's stream and takes it for a life of its own.
+    // The older process is renamed, unless it first sees the other's stream and mistakes it for a
+    // generation of its own.
     let numbered = names.iter().filter(|name| name.starts_with("peer-2~")).count();
     assert!(numbered == 1 && names.iter().any(|name| name == "peer-2"), "{names:?}");
     let head = |index| {
@@ -30,13 +31,17 @@ fn of_two_live_processes_with_one_name_one_takes_another_and_both_go_on() {
             net.peer(index).node.streams().find(|stream| stream.origin == origin(&net, index));
         own.map(|stream| stream.head)
     };
-    assert!([2, 3].iter().all(|&index| head(index) > Some(Seq(0))), "both went on");
-    // The joiner flushed when it joined; nobody else had to.
+    assert!(
+        [2, 3].iter().all(|&index| head(index) > Some(Seq(0))),
+        "both processes keep publishing"
+    );
+    // Only the joining peer flushed.
     assert!((0..3).all(|index| net.peer(index).flushes.is_empty()));
     net.run_for(5 * SECOND);
     let now = net.now;
-    let lag = |index| now.saturating_since(net.horizon(index).expect("proven"));
-    assert!((0..4).all(|index| lag(index) < SECOND), "horizons move");
+    let lag =
+        |index| now.saturating_since(net.horizon(index).expect("the watermark should be proven"));
+    assert!((0..4).all(|index| lag(index) < SECOND), "watermarks should advance");
 }
 
 #[test]

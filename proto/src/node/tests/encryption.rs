@@ -1,4 +1,4 @@
-//! Meshes with keys: what travels, what a recording can do, and how keys change.
+//! Tests of encrypted meshes: confidentiality, replay protection and key rotation.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ fn id(byte: u8) -> KeyId {
     key(byte).id()
 }
 
-/// A mesh of both ciphers that is recorded from its first packet.
+/// Returns a mesh that uses both cipher suites, with packet capture enabled from the start.
 fn sealed(seed: u64, n: usize) -> Net {
     let mut net = Net::new(seed);
     net.keys = Keyring::new([key(1)]).unwrap();
@@ -29,7 +29,7 @@ fn sealed(seed: u64, n: usize) -> Net {
     net
 }
 
-/// What a peer has applied, flushed and believes of the others.
+/// Returns a snapshot of a peer's applied records, flushes and member list.
 fn state(net: &Net, index: usize) -> impl PartialEq + std::fmt::Debug + use<> {
     let peer = net.peer(index);
     let members: Vec<_> = peer.node.members().map(|(i, state)| (i.clone(), state)).collect();
@@ -56,7 +56,10 @@ fn a_sealed_mesh_loses_nothing_under_loss_and_restarts() {
     publish(&mut net, 3, 100);
     net.run_while("converged again", 10 * SECOND, Net::converged);
     assert!((0..5).filter(|&at| at != 3).all(|at| net.peer(at).has_all(origin(&net, 3), 100)));
-    assert!((0..5).any(|index| drops(&net, index, DropReason::Replayed) > 0), "doubles are seen");
+    assert!(
+        (0..5).any(|index| drops(&net, index, DropReason::Replayed) > 0),
+        "duplicates are counted"
+    );
 }
 
 #[test]
@@ -71,7 +74,7 @@ fn nothing_of_the_workload_travels_in_clear() {
     let sent = net.recording.take().unwrap();
     let holds =
         |bytes: &[u8]| sent.iter().any(|(_, _, p)| p.windows(bytes.len()).any(|w| w == bytes));
-    assert!(sent.len() > 100, "something was sent");
+    assert!(sent.len() > 100, "packets were captured");
     for hash in hashes {
         assert!(!holds(&hash.to_le_bytes()) && !holds(&hash.to_be_bytes()), "the hash {hash:x}");
     }
@@ -88,7 +91,7 @@ fn a_recording_of_everything_changes_nothing_when_it_is_replayed() {
     publish(&mut net, 1, 500);
     net.run_while("converged", SECOND, Net::converged);
     net.kill(3);
-    net.run_while("the death is known", 30 * SECOND, Net::all_agree_on_members);
+    net.run_while("peer 3 is declared down", 30 * SECOND, Net::all_agree_on_members);
     let tape = net.recording.take().unwrap();
     let before: Vec<_> = (0..3).map(|index| state(&net, index)).collect();
     for (from, _, packet) in &tape {
@@ -104,7 +107,7 @@ fn a_recording_of_everything_changes_nothing_when_it_is_replayed() {
     net.run_for(SECOND);
     assert!((0..3).all(|index| state(&net, index) == before[index]));
 
-    // A process that never saw any of it knows nobody, and is as deaf to it.
+    // A new process, which has verified no senders, ignores the packets too.
     net.start(5, config(5, 1), &[]);
     let fresh = state(&net, 5);
     for (from, _, packet) in &tape {
@@ -121,7 +124,7 @@ fn a_flood_of_recordings_from_elsewhere_does_not_keep_a_restarted_peer_out() {
     net.kill(3);
     net.run_for(SECOND);
     let tape = net.recording.take().unwrap();
-    // Large enough to be answered with a challenge, one of each member.
+    // Take one packet per member that is large enough to trigger a challenge.
     let of = |index| tape.iter().find(|(from, _, packet)| *from == index && packet.len() > 200);
     let recorded: Vec<_> = (0..3).map(|index| of(index).unwrap().2.clone()).collect();
     net.recording = Some(Vec::new());
@@ -130,10 +133,10 @@ fn a_flood_of_recordings_from_elsewhere_does_not_keep_a_restarted_peer_out() {
     let mut recorded = recorded.iter().cycle();
     let mut heard = Vec::new();
     while !(net.peer(3).node.joined() && net.all_agree_on_members()) {
-        assert!(net.now < until, "not within a second of 10,000 recordings");
+        assert!(net.now < until, "did not join within a second at 10,000 replays per second");
         recorded.by_ref().take(2).for_each(|packet| net.inject(3, addr(99), packet));
         net.run_for(Duration::from_micros(200));
-        // What the new process said comes to the members once more from there, after it has arrived.
+        // Also replay the new process's packets to the members, after the originals have arrived.
         let said = std::mem::replace(&mut heard, net.recording.replace(Vec::new()).unwrap());
         for (from, to, packet) in said {
             if let Some(member) = (0..3).find(|&member| from == 3 && to == addr(member)) {
@@ -149,7 +152,7 @@ fn a_stranger_never_gets_more_bytes_than_it_sent() {
     publish(&mut net, 0, 200);
     net.run_while("converged", SECOND, Net::converged);
     let tape = net.recording.take().unwrap();
-    // Two that have never met: all that is recorded comes from strangers.
+    // Peer 5 has met no other peer, so every captured packet is from an unverified sender.
     net.start(5, config(5, 1), &[]);
     let victim = SocketAddr::from(([192, 0, 2, 1], 53));
     let mut answered = 0;
@@ -163,15 +166,15 @@ fn a_stranger_never_gets_more_bytes_than_it_sent() {
         assert!(bytes <= packet.len(), "{bytes} bytes for {}", packet.len());
         answered += usize::from(bytes > 0);
     }
-    assert!(answered > 10, "strangers are asked to prove themselves");
+    assert!(answered > 10, "unverified senders are challenged");
 
-    // A member's packet that reaches us by way of another address, before it came itself.
+    // Deliver a member's packets from another address, before the originals have arrived.
     net.recording = Some(Vec::new());
     net.cut(&[0], &[1, 2], true);
     net.run_for(2 * SECOND);
     let held = net.recording.take().unwrap();
     for (_, _, packet) in held.iter().filter(|(from, to, _)| *from == 0 && *to == addr(1)) {
-        // Heads that moved lately go along with small packets, but not with these.
+        // Advance a head. It is piggybacked on small packets, but must not be on these.
         publish(&mut net, 1, 1);
         net.run_for(Duration::from_millis(50));
         net.recording = Some(Vec::new());
@@ -197,7 +200,7 @@ fn peers_with_another_key_or_none_stay_outside() {
     assert!(drops(&net, 0, DropReason::UnknownKey) > 5);
     let heard = |index: usize| net.peer(index).node.refused_key(net.now());
     assert!([Some((addr(3), Some(id(9)))), Some((addr(4), None))].contains(&heard(0)));
-    assert_eq!((heard(1), heard(3)), (None, None), "nobody spoke to these");
+    assert_eq!((heard(1), heard(3)), (None, None), "these peers received no foreign packets");
 }
 
 #[test]
@@ -214,7 +217,7 @@ fn a_key_is_used_when_all_have_it_and_rotation_loses_nothing() {
     net.settle(0);
     net.run_for(Duration::from_millis(50));
     let Err(KeyRefusal::Lacking { peers, .. }) = net.node(0).use_key(id(2)) else {
-        panic!("the last peer does not have the key");
+        panic!("use_key should fail while peer 3 lacks the key");
     };
     assert_eq!(peers.iter().map(ToString::to_string).collect::<Vec<_>>(), ["peer-3"]);
 
@@ -256,7 +259,7 @@ fn who_comes_with_the_new_key_alone_while_keys_change_holds_up_nobody() {
     }
     net.run_for(Duration::from_millis(10));
     net.node(0).use_key(id(2)).unwrap();
-    // It can read what the first peer says, and hears of the others from it.
+    // The new peer can decrypt only peer 0's packets, and learns of the others from it.
     let mut newcomer = config(3, 1);
     newcomer.keys = Keyring::new([key(2)]).unwrap();
     net.start(3, newcomer, &[addr(0)]);
@@ -265,7 +268,7 @@ fn who_comes_with_the_new_key_alone_while_keys_change_holds_up_nobody() {
     let changes: [Change; 2] = [|node| node.use_key(id(2)), |node| node.drop_key(id(1))];
     for change in changes {
         for index in 0..3 {
-            // As the loop of a process does for two seconds.
+            // Retry for two seconds, as the event loop does.
             net.node(index).ask_keys();
             let until = net.now + 2 * SECOND;
             while let Err(refusal) = change(net.node(index)) {
@@ -291,7 +294,7 @@ fn a_key_that_others_still_use_is_not_dropped() {
     net.node(0).use_key(id(2)).unwrap();
     net.settle(0);
     let Err(KeyRefusal::StillUsed { peers, .. }) = net.node(0).drop_key(id(1)) else {
-        panic!("two peers still close their packets with it");
+        panic!("drop_key should fail while two peers encrypt with the key");
     };
     assert_eq!(peers.len(), 2);
 }
@@ -311,7 +314,7 @@ fn a_large_sealed_mesh_spreads_by_tree() {
         net.publish(7, hash, None);
         net.run_for(Duration::from_millis(1));
     }
-    net.run_while("everybody has it", 5 * SECOND, |net| {
+    net.run_while("all peers have the records", 5 * SECOND, |net| {
         net.live().filter(|&at| at != 7).all(|at| net.peer(at).has_all(origin(net, 7), 50))
     });
 }

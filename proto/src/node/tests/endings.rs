@@ -1,4 +1,4 @@
-//! What becomes of streams whose origins are gone, in whole meshes.
+//! Mesh tests of streams whose origins are gone.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ fn nobody_tracks(net: &Net, of: Origin) -> bool {
     net.live().all(|at| view(net, at, of).is_none())
 }
 
-/// Peer 0 issues 100 records that all others apply; then it goes, in one way or another.
+/// Returns a mesh in which peer 0 issued 100 records and was then removed by `depart`, and its
+/// origin.
 fn mesh_that_loses_a_writer(seed: u64, go: impl Fn(&mut Net)) -> (Net, Origin) {
     let mut net = joined(seed, 4);
     publish(&mut net, 0, 100);
@@ -27,7 +28,7 @@ fn mesh_that_loses_a_writer(seed: u64, go: impl Fn(&mut Net)) -> (Net, Origin) {
     (net, gone)
 }
 
-/// What becomes of a stream, and how its peer goes.
+/// The expected state of a stream, and how its origin departs.
 type Way<'a> = (OriginState, &'a dyn Fn(&mut Net));
 
 #[test]
@@ -49,29 +50,30 @@ fn the_stream_of_a_peer_that_is_gone_ends_and_is_then_forgotten_by_all() {
     ];
     for (state, go) in ways {
         let (mut net, gone) = mesh_that_loses_a_writer(40, go);
-        net.run_while("its end is seen", 20 * SECOND, |net| {
+        net.run_while("origin state updated", 20 * SECOND, |net| {
             (1..4).all(|at| view(net, at, gone).is_some_and(|stream| stream.state == state))
         });
         let ended = net.now;
         net.run_while("ended", 10 * SECOND, |net| {
             (1..4).any(|at| view(net, at, gone).is_some_and(|stream| stream.ended))
         });
-        assert!(net.now >= ended + ENDED_AFTER / 2, "not before it was quiet");
+        assert!(net.now >= ended + ENDED_AFTER / 2, "a stream ends only after a quiet period");
         net.run_while("forgotten", 30 * SECOND, |net| nobody_tracks(net, gone));
         net.run_for(20 * SECOND);
-        assert!(nobody_tracks(&net, gone), "and stays so");
+        assert!(nobody_tracks(&net, gone), "the stream stays forgotten");
         for at in 1..4 {
             assert_eq!(net.peer(at).node.stats().streams_forgotten, 1, "at {at}");
         }
         publish(&mut net, 1, 100);
-        net.run_while("the rest goes on", SECOND, Net::converged);
+        net.run_while("converged", SECOND, Net::converged);
         assert_eq!(
             net.live().filter(|&at| at > 0).map(|at| net.peer(at).flushes.len()).sum::<usize>(),
             0
         );
-        // A peer that comes now has nothing from then: it drops its caches once at most, and seeks nothing.
+        // A peer that joins now has nothing from that stream. It flushes at most once and pulls
+        // nothing.
         net.start(4, config(4, 1), &[addr(1)]);
-        net.run_while("the joiner is one of them", 10 * SECOND, Net::all_agree_on_members);
+        net.run_while("members agree", 10 * SECOND, Net::all_agree_on_members);
         net.run_for(20 * SECOND);
         let joiner = net.peer(4);
         assert!(joiner.flushes.len() <= 1, "{:?}", joiner.flushes);
@@ -92,8 +94,8 @@ fn who_is_cut_off_holds_up_forgetting_and_finds_what_it_missed() {
     net.run_for(60 * SECOND);
     assert!(view(&net, 1, gone).is_some_and(|stream| stream.ended), "kept for peer 3");
     net.cut(&[3], &[0, 1, 2], false);
-    net.run_while("peer 3 has it", 60 * SECOND, |net| net.peer(3).has_all(gone, 100));
-    net.run_while("and then it is forgotten", 60 * SECOND, |net| nobody_tracks(net, gone));
+    net.run_while("peer 3 has caught up", 60 * SECOND, |net| net.peer(3).has_all(gone, 100));
+    net.run_while("forgotten", 60 * SECOND, |net| nobody_tracks(net, gone));
     assert_eq!(flushes(&net), 0);
 }
 
@@ -107,7 +109,7 @@ fn an_origin_that_was_only_cut_off_reopens_its_ended_stream() {
     net.run_while("forgotten", 60 * SECOND, |net| (1..4).all(|at| view(net, at, away).is_none()));
     publish(&mut net, 0, 50);
     net.cut(&[0], &[1, 2, 3], false);
-    net.run_while("back", 60 * SECOND, Net::all_agree_on_members);
+    net.run_while("members agree", 60 * SECOND, Net::all_agree_on_members);
     net.run_while("converged", 5 * SECOND, Net::converged);
     for at in 1..4 {
         assert!(net.peer(at).has_all(away, 150));
@@ -123,7 +125,7 @@ fn an_absence_of_half_a_day_ends_in_a_flush() {
         net.cut(&[0], &[1], true);
         net.run_for(away);
         net.cut(&[0], &[1], false);
-        net.run_while("back", 60 * SECOND, Net::all_agree_on_members);
+        net.run_while("members agree", 60 * SECOND, Net::all_agree_on_members);
         net.run_for(SECOND);
         for at in 0..2 {
             assert_eq!(net.peer(at).flushes, vec![FlushReason::Away; flushed]);
@@ -144,19 +146,19 @@ fn a_process_that_slept_for_half_a_day_flushes_when_it_wakes() {
 #[test]
 fn who_meets_a_mesh_it_never_knew_fetches_what_that_has_forgotten() {
     let (mut net, gone) = mesh_that_loses_a_writer(41, |net| net.kill(0));
-    // Two that have always been on their own; one has joined the other long ago, and flushed then.
+    // Form a separate mesh of two peers. Peer 5 joins peer 4 and flushes long before the merge.
     net.start(4, config(4, 1), &[addr(4)]);
     net.run_for(2 * SECOND);
     publish(&mut net, 4, 5_000);
     net.start(5, config(5, 1), &[addr(4)]);
     net.run_for(120 * SECOND);
     assert_eq!(net.peer(5).flushes, [FlushReason::Joined]);
-    assert!(nobody_tracks(&net, gone), "it is forgotten");
+    assert!(nobody_tracks(&net, gone), "the stream is forgotten");
     let now = net.now();
     let met = net.node(1).config().addr;
     net.node(4).set_seeds(now, vec![met]);
     net.settle(4);
-    net.run_while("they are one mesh", 60 * SECOND, Net::all_agree_on_members);
+    net.run_while("members agree", 60 * SECOND, Net::all_agree_on_members);
     net.run_for(20 * SECOND);
     for at in [4, 5] {
         assert!(net.peer(at).has_all(gone, 100), "at {at}");
@@ -180,7 +182,7 @@ fn who_was_alone_for_long_learns_of_what_was_forgotten_meanwhile() {
     let ways: [&dyn Fn(&mut Net); 3] = [&leave, &|net| net.kill(0), &restart];
     for go in ways {
         let mut net = joined(45, 4);
-        // It finds nobody, and its caches fill.
+        // Peer 4 has no seeds, so it fills its caches in isolation.
         net.start(4, config(4, 1), &[]);
         net.run_for(SECOND);
         publish(&mut net, 0, 100);
@@ -192,8 +194,8 @@ fn who_was_alone_for_long_learns_of_what_was_forgotten_meanwhile() {
         let (now, met) = (net.now(), net.node(1).config().addr);
         net.node(4).set_seeds(now, vec![met]);
         net.settle(4);
-        net.run_while("it is one of them", 60 * SECOND, Net::all_agree_on_members);
-        net.run_while("it has all", 2 * SECOND, |net| net.peer(4).has_all(gone, 100));
-        assert_eq!(flushes(&net), 0, "the logs still had it");
+        net.run_while("members agree", 60 * SECOND, Net::all_agree_on_members);
+        net.run_while("peer 4 has caught up", 2 * SECOND, |net| net.peer(4).has_all(gone, 100));
+        assert_eq!(flushes(&net), 0, "the records are still logged");
     }
 }

@@ -1,4 +1,4 @@
-//! The horizon of whole meshes, held against what an outsider saw issued and applied.
+//! Mesh tests of the watermark, checked against the true issue times of all records.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use crate::wire::batch::BatchBuilder;
 use crate::wire::record::Record;
 use crate::wire::section::Head;
 
-/// Fails if a peer claims more than the truth: a record issued before its horizon is not applied.
+/// Asserts that every peer has applied all records issued before its watermark.
 pub(super) fn assert_true(net: &Net) {
     for at in net.live() {
         let Some(horizon) = net.horizon(at) else { continue };
-        assert!(horizon <= net.now, "{at}: a horizon in the future");
+        assert!(horizon <= net.now, "{at}: watermark is in the future");
         let node = &net.peer(at).node;
         for (&issuer, times) in &net.issued {
             let issued = times.partition_point(|&time| time < horizon) as u64;
             if issuer.peer != net.peer(at).node.origin().peer {
-                // What was forgotten was applied before.
+                // A forgotten stream was fully applied.
                 let applied = node.streams.marks(issuer).0;
                 let applied = applied.max(node.streams.forgotten(issuer).unwrap_or_default()).0;
                 assert!(applied >= issued, "{at}: {applied} of {issued} records of {issuer}");
@@ -29,7 +29,8 @@ pub(super) fn assert_true(net: &Net) {
     }
 }
 
-/// Runs and checks each millisecond; returns the lags seen at each peer, ascending.
+/// Runs for `time`, checking soundness every millisecond. Returns the sampled lags of all peers, in
+/// ascending order.
 pub(super) fn lags(net: &mut Net, time: Duration, each: impl FnMut(&mut Net)) -> Vec<Duration> {
     lags_every(net, Duration::from_millis(1), time, each)
 }
@@ -111,7 +112,7 @@ fn an_idle_mesh_of_five_stays_fresh_and_under_four_kilobytes_a_second() {
 #[test]
 fn what_waits_in_the_queue_when_the_question_comes_is_counted() {
     let mut net = mesh_with(64, 3, Policy::Available);
-    // The driver of peer 0 lets records wait: it may not vouch for itself meanwhile.
+    // While peer 0's driver leaves a record queued, it must not prove freshness.
     net.peers[0].as_mut().unwrap().drains = false;
     net.enqueue(0, 1);
     let issued = net.now;
@@ -135,21 +136,21 @@ fn a_crash_without_return_stops_the_strict_and_after_a_grace_not_the_available()
         for at in 0..4 {
             let view = status(&net, at);
             if policy == Policy::Strict {
-                assert!(net.horizon(at).unwrap() <= killed, "stands still");
+                assert!(net.horizon(at).unwrap() <= killed, "the watermark stalls");
                 assert_eq!(
                     (view.excluded, view.held_by.map(|o| o.peer)),
                     (0, Some(config(4, 1).name.id()))
                 );
             } else {
                 assert!(lag(&net, at) < SECOND);
-                assert_eq!(view.excluded, 1, "among reachable peers");
+                assert_eq!(view.excluded, 1, "the crashed peer is excluded");
             }
         }
-        // An operator knows better; the others hear of it.
+        // An operator forgets the peer at one member, and the others learn of it.
         let now = net.now_at(1);
         assert_eq!(net.node(1).forget_peer(now, &config(4, 1).name), 1);
         net.settle(1);
-        net.run_while("fresh, and nobody is left out", 5 * SECOND, |net| {
+        net.run_while("fresh with no exclusions", 5 * SECOND, |net| {
             (0..4).all(|at| lag(net, at) < SECOND && status(net, at).excluded == 0)
         });
     }
@@ -180,14 +181,16 @@ fn a_process_takes_a_place_above_a_stream_of_its_name_though_no_member_remembers
     let mut net = mesh_with(69, 3, Policy::Strict);
     let before = origin(&net, 2);
     let life = Origin { boot: Boot(before.boot.0 + 1_000), ..before };
-    // What it wrote was heard by one, which never saw it as a member.
+    // One peer receives a record from a generation that it never saw as a member.
     let mut batch = BatchBuilder::default();
     batch.push(&Record::key(&Namespace::new("users").unwrap(), KeyHash(1)), 1_000);
     let now = net.now_at(0).at;
     net.node(0).streams.receive(life, batch.finish(Seq(1), Hlc(0)), now).unwrap();
     net.settle(0);
-    net.run_while("all have it", 10 * SECOND, |net| (1..3).all(|at| net.peer(at).has_all(life, 1)));
-    net.run_while("horizons move", 10 * SECOND, |net| {
+    net.run_while("all peers have the record", 10 * SECOND, |net| {
+        (1..3).all(|at| net.peer(at).has_all(life, 1))
+    });
+    net.run_while("watermarks advance", 10 * SECOND, |net| {
         let closed = |at| status(net, at).held_by != Some(life) && lag(net, at) < SECOND;
         origin(net, 2).boot > life.boot && (0..3).all(closed)
     });
@@ -239,7 +242,7 @@ fn a_graceful_leave_closes_the_stream_also_for_who_missed_the_farewell() {
     net.kill(3);
     lags(&mut net, 3 * SECOND, |_| {});
     assert!([0, 1, 2, 4].iter().all(|&at| lag(&net, at) < SECOND));
-    // Also for one who joins when all is over, and when all who saw it have been replaced.
+    // The same holds for peers that join later, even after every original peer is replaced.
     for index in [0, 1, 2, 4] {
         net.kill(index);
         let mut again = config(index, 2);
@@ -296,9 +299,9 @@ fn a_joiner_has_applied_nothing_of_others_before_the_flush_that_ends_joining() {
     let head = Head { origin: writer, head: Seq(5_000), floor: Seq(1) };
     let (now, joiner) = (net.now_at(2), net.node(2));
     joiner.streams.hear(head, writer.peer, now.at).unwrap();
-    assert_eq!(joiner.streams.marks(writer).0, Seq(5_000), "taken up at its head");
+    assert_eq!(joiner.streams.marks(writer).0, Seq(5_000), "adopted at its head");
     assert_eq!(joiner.applied_of(writer), Seq(0));
-    assert!(joiner.streams.finish_joining(), "with a flush");
+    assert!(joiner.streams.finish_joining(), "joining requires a flush");
     assert_eq!(joiner.applied_of(writer), Seq(5_000));
 }
 
@@ -311,7 +314,7 @@ fn joiners_are_overlooked_by_nobody() {
         net.start(index, config(index, 1), &[addr(index - 1)]);
         let mut before = 0;
         lags(&mut net, 5 * SECOND, |net| {
-            // As an application that waits until its peer is ready.
+            // Publish only after joining, like an application that waits for readiness.
             before += 1;
             if net.peer(index).node.joined() && before % 10 == 0 {
                 net.publish(index, before, None);
@@ -349,7 +352,7 @@ fn a_peer_alone_is_fresh_unless_it_was_told_of_others() {
 fn is_fresh_when_large(n: usize, most: Duration, bytes_each: u64) {
     let mut net = super::big_mesh(n, 0);
     let step = Duration::from_millis(100);
-    // Long enough for all to have joined and been asked.
+    // Allow every peer to join and be queried.
     lags_every(&mut net, step, 6 * SECOND, |_| {});
     let before = net.bytes_by.clone();
     let mut round = 0;
@@ -363,7 +366,7 @@ fn is_fresh_when_large(n: usize, most: Duration, bytes_each: u64) {
         }
     });
     assert!(p99(&idle) < most && p99(&busy) < most, "{:?} idle, {:?} busy", p99(&idle), p99(&busy));
-    assert!(total / (n as u64) < bytes_each, "{} bytes a second each", total / n as u64);
+    assert!(total / (n as u64) < bytes_each, "{} bytes per second per peer", total / n as u64);
 }
 
 #[test]
@@ -377,7 +380,7 @@ fn three_hundred_peers_are_fresh_within_five_seconds() {
 }
 
 #[test]
-#[ignore = "takes minutes: for changes to whom is asked; three hundred run the same code"]
+#[ignore = "takes minutes; run after changing query target selection (300 peers cover the same code)"]
 fn a_thousand_peers_are_fresh_within_five_seconds() {
     is_fresh_when_large(1_000, 5 * SECOND, 10_000);
 }

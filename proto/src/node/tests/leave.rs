@@ -1,4 +1,4 @@
-//! What counts as confirmed, and who may be held up.
+//! Tests of graceful leaving, and of which acknowledgements count as confirmation.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use crate::member::Identity;
 use crate::stream::OriginState;
 use crate::wire::section::{Head, StreamRange};
 
-/// Leaves, and tells whether somebody had confirmed its records.
+/// Leaves the mesh, and returns `true` if a peer confirmed the node's records.
 fn leave(net: &mut Net, index: usize) -> bool {
     let now = net.now();
     net.node(index).leave(now);
     net.settle(index);
-    net.run_while("it has left", 2 * SECOND, |net| net.peer(index).left.is_some());
+    net.run_while("the node has left", 2 * SECOND, |net| net.peer(index).left.is_some());
     net.peer(index).left.unwrap()
 }
 
@@ -25,9 +25,9 @@ fn who_came_up_this_second_has_confirmed_nothing() {
     net.cut(&[0], &[1], true);
     net.publish(0, 1, None);
     net.start(2, config(2, 1), &[addr(0)]);
-    net.run_while("it is there", 5 * SECOND, |net| net.peer(0).node.live_members() == 2);
+    net.run_while("peer 2 is live", 5 * SECOND, |net| net.peer(0).node.live_members() == 2);
     net.cut(&[0], &[2], true);
-    assert!(!leave(&mut net, 0), "nobody has its record");
+    assert!(!leave(&mut net, 0), "no peer has the record");
 }
 
 #[test]
@@ -37,13 +37,13 @@ fn what_was_confirmed_stays_so_when_who_confirmed_it_is_gone() {
         net.cut(&[0], &[2], true);
         net.publish(0, 1, None);
         let confirmed = |net: &Net| net.peer(0).node.spread.window.head_confirmed();
-        net.run_while("one of them has it", SECOND, confirmed);
+        net.run_while("one peer has confirmed", SECOND, confirmed);
         net.cut(&[0], &[2], !is_alone);
         for other in (1..3).take(1 + usize::from(is_alone)) {
             leave(&mut net, other);
         }
         let left = usize::from(!is_alone);
-        net.run_while("it knows", SECOND, |net| net.peer(0).node.live_members() == left);
+        net.run_while("departures are seen", SECOND, |net| net.peer(0).node.live_members() == left);
         assert!(leave(&mut net, 0), "alone: {is_alone}");
     }
 }
@@ -75,8 +75,8 @@ fn a_joiner_confirms_what_it_skipped_once_it_has_flushed_for_it() {
     net.start(0, config(0, 1), &[]);
     publish(&mut net, 0, 50_000);
     net.start(1, config(1, 1), &[addr(0)]);
-    // Neither has joined: each waits whether there is somebody who knows more.
-    net.run_while("they have met", SECOND, |net| net.peer(0).node.live_members() == 1);
+    // Neither peer has joined yet, because each waits for an established member.
+    net.run_while("peer 1 is live", SECOND, |net| net.peer(0).node.live_members() == 1);
     net.run_for(Duration::from_millis(100));
     assert!(net.peer(1).flushes.is_empty());
     assert!(leave(&mut net, 0));
@@ -104,7 +104,7 @@ fn a_flush_that_a_full_table_forces_is_carried_out_before_its_stream_is_confirme
     net.cut(&[0], &[1], false);
     net.slow(0, true);
 
-    // The other has heard of the record, and takes its writer for gone. Then its table is full.
+    // Peer 0 learns of the record and considers its origin down. Then its stream table fills up.
     let (now, gone) = (net.now, Origin { peer: PeerId(0), boot: Boot(0) });
     let node = net.node(0);
     node.spread.remove(writer.peer);
@@ -120,8 +120,11 @@ fn a_flush_that_a_full_table_forces_is_carried_out_before_its_stream_is_confirme
 
     let confirmed = |net: &Net| net.peer(1).node.spread.window.head_confirmed();
     net.run_for(Duration::from_millis(500));
-    assert!(net.peer(0).node.streams.marks(writer) == (Seq(1), Seq(1)), "it was asked");
-    assert!(!confirmed(&net), "its caches may hold what the record removes");
+    assert!(
+        net.peer(0).node.streams.marks(writer) == (Seq(1), Seq(1)),
+        "an acknowledgement was requested"
+    );
+    assert!(!confirmed(&net), "the caches may still hold the invalidated key");
     net.slow(0, false);
     let lost = StreamRange { origin: writer, lo: Seq(1), hi: Seq(1) };
     assert!(net.peer(0).flushes.contains(&FlushReason::Gone(lost)));
@@ -144,5 +147,5 @@ fn an_only_receiver_that_applies_nothing_holds_up_its_writer_once() {
         waited > Duration::from_millis(500) && waited < Duration::from_millis(1_100),
         "{waited:?}"
     );
-    assert_eq!(net.peer(0).node.live_members(), 1, "it answers all the time");
+    assert_eq!(net.peer(0).node.live_members(), 1, "the receiver stays live");
 }

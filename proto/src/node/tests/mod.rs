@@ -1,4 +1,4 @@
-//! Whole meshes of nodes in virtual time.
+//! Tests of complete meshes in virtual time.
 
 mod addresses;
 mod byzantine;
@@ -42,9 +42,9 @@ fn drops(net: &Net, index: usize, reason: DropReason) -> u64 {
     net.peer(index).node.stats().drops[reason as usize]
 }
 
-/// Publishes `n` records, as fast as the window lets.
+/// Publishes `n` records as fast as the send window allows.
 fn publish(net: &mut Net, index: usize, n: u64) {
-    // As a driver does: records gather while there is room, then packets leave.
+    // Like a driver, publish while the window has capacity and then send.
     let mut record = 0;
     while record < n {
         record += net.gather(index, record, n.min(record + 500));
@@ -84,7 +84,10 @@ fn an_idle_peer_sends_the_first_record_at_once() {
     net.publish(0, 1, None);
     net.run_for(Duration::from_micros(151));
     for at in 1..5 {
-        assert!(net.peer(at).arrived_at[&origin(&net, 0)] > before, "within one trip at {at}");
+        assert!(
+            net.peer(at).arrived_at[&origin(&net, 0)] > before,
+            "arrives within one link delay at {at}"
+        );
     }
 }
 
@@ -129,7 +132,7 @@ fn survivors_serve_the_records_of_a_dead_origin() {
     net.run_for(Duration::from_millis(2));
     let dead = origin(&net, 0);
     net.kill(0);
-    net.run_while("all four have it", 5 * SECOND, |net| {
+    net.run_while("all survivors have the records", 5 * SECOND, |net| {
         (1..5).all(|at| net.peer(at).has_all(dead, 500))
     });
     assert_eq!(flushes(&net), 0);
@@ -177,7 +180,7 @@ fn a_peer_stopped_for_twenty_seconds_catches_up_and_stops_nobody() {
     net.pause(3, true);
     let from = net.now;
     publish(&mut net, 0, 200_000);
-    net.run_while("the others have it", 5 * SECOND, |net| {
+    net.run_while("running peers have the records", 5 * SECOND, |net| {
         [1, 2, 4].iter().all(|&at| net.peer(at).has_all(origin(net, 0), 200_000))
     });
     net.run_until(from + 20 * SECOND);
@@ -232,9 +235,12 @@ fn a_joiner_begins_at_the_present_and_is_owed_everything_after() {
     net.run_while("joined", 5 * SECOND, |net| net.peer(4).node.joined());
     publish(&mut net, 0, 1_000);
     net.run_while("converged", SECOND, Net::converged);
-    assert_eq!(net.peer(4).flushes, [FlushReason::Joined], "what it cached before is dropped");
+    assert_eq!(net.peer(4).flushes, [FlushReason::Joined], "joining flushes the caches");
     let applied = net.peer(4).applied[&origin(&net, 0)].count();
-    assert!((1_000..3_000).contains(&applied), "not the history: {applied}");
+    assert!(
+        (1_000..3_000).contains(&applied),
+        "history should be skipped, but {applied} records were applied"
+    );
 }
 
 #[test]
@@ -263,7 +269,7 @@ fn multicast_carries_to_whoever_confirmed_it_and_falls_back() {
         config.multicast = true;
         net.start(index, config, &[]);
     }
-    net.run_while("found each other without seeds", 10 * SECOND, Net::all_agree_on_members);
+    net.run_while("discovery without seeds", 10 * SECOND, Net::all_agree_on_members);
     net.run_for(10 * SECOND);
     assert_eq!(net.peer(0).node.multicast_receivers(net.now()), 4);
     let before = net.sent_by[0];
@@ -276,11 +282,15 @@ fn multicast_carries_to_whoever_confirmed_it_and_falls_back() {
     assert!(sent < 2 * batches, "{sent} packets for {batches} batches");
     net.multicast_works = false;
     publish(&mut net, 0, 100);
-    net.run_while("repaired while nobody noticed", 5 * SECOND, Net::converged);
+    net.run_while("repaired before the failure is detected", 5 * SECOND, Net::converged);
     net.run_for(40 * SECOND);
-    assert_eq!(net.peer(0).node.multicast_receivers(net.now()), 0, "and then noticed");
+    assert_eq!(
+        net.peer(0).node.multicast_receivers(net.now()),
+        0,
+        "multicast confirmations expire"
+    );
     publish(&mut net, 0, 100);
-    net.run_while("direct again", SECOND, Net::converged);
+    net.run_while("converged by unicast", SECOND, Net::converged);
 }
 
 #[test]
@@ -372,7 +382,7 @@ fn leaving_waits_for_a_confirmation_and_is_seen() {
     let now = net.now();
     net.node(0).leave(now);
     net.settle(0);
-    net.run_while("the others know", 2 * SECOND, |net| {
+    net.run_while("the departure is seen", 2 * SECOND, |net| {
         (1..3).all(|at| net.peer(at).node.live_members() == 1)
     });
     assert!((1..3).all(|at| net.peer(at).has_all(origin(&net, 0), 1)));
@@ -393,7 +403,7 @@ fn the_same_seed_gives_the_same_bytes() {
     assert_ne!(run(22), run(23));
 }
 
-/// A mesh whose members know each other from the start, but not all of them.
+/// Returns a mesh whose members start out knowing all but `unknown_percent` of each other.
 fn big_mesh(n: usize, unknown_percent: usize) -> Net {
     let mut net = Net::new(25);
     let mut rng = crate::rng::Rng::new(5);
@@ -412,7 +422,7 @@ fn big_mesh(n: usize, unknown_percent: usize) -> Net {
         .collect();
     for index in 0..n {
         let mut config = config(index, 1);
-        // A million paths are not probed: it would take most of the test's time.
+        // Disable MTU probing: a million paths would dominate the test's run time.
         config.packet_bytes_max = PACKET_BYTES_SAFE;
         net.start(index, config, &[]);
         let known: Vec<Identity> = identities
@@ -435,13 +445,13 @@ fn spreads_by_tree(n: usize) {
     net.publish_at_once(0, 1);
     net.run_for(Duration::from_millis(2));
     let reached = (1..n).filter(|&at| net.peer(at).has_all(origin(&net, 0), 1)).count();
-    assert!(reached * 1_000 >= (n - 1) * 990, "{reached} of {n} at first try");
+    assert!(reached * 1_000 >= (n - 1) * 990, "{reached} of {n} reached without repair");
     let sent: Vec<u64> = (0..n).map(|at| net.peer(at).node.stats().batch_packets).collect();
     let most = *sent.iter().max().unwrap();
     assert!(most <= 2 * TREE_WAYS as u64, "one peer sent {most} packets");
     let total: u64 = sent.iter().sum();
     assert!(total < 5 * n as u64 / 2, "{total} packets");
-    net.run_while("everyone", 10 * SECOND, |net| {
+    net.run_while("all peers have the record", 10 * SECOND, |net| {
         (1..n).all(|at| net.peer(at).has_all(origin(net, 0), 1))
     });
 }

@@ -1,4 +1,4 @@
-//! Paths that carry less than others, or less than they did.
+//! Mesh tests of small and shrinking path MTUs.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
 use crate::spread::PathFault;
 use crate::wire::section::{Pull, StreamRange};
 
-/// Peers that know the first one, on paths that carry so much.
+/// Returns a mesh, seeded by peer 0, whose links have the given MTU.
 fn narrow(seed: u64, peers: usize, mtu: usize, refuses: bool) -> Net {
     let mut net = Net::new(seed);
     (net.links.mtu, net.links.refuses) = (mtu, refuses);
@@ -47,7 +47,7 @@ fn a_path_that_comes_to_carry_less_is_noticed_by_the_first_records() {
         net.run_while("converged", 2 * SECOND, Net::converged);
         net.links.mtu = 1_472;
         let wide = |net: &Net| net.peer(0).node.path_faults().next().is_none();
-        net.run_while("found to be wide again", 10 * SECOND, wide);
+        net.run_while("path has recovered", 10 * SECOND, wide);
     }
 }
 
@@ -58,14 +58,14 @@ fn who_asks_again_gets_small_packets_before_anybody_has_learnt_of_the_path() {
     net.links.mtu = PACKET_BYTES_LEAST;
     publish(&mut net, 0, 400);
     net.run_while("converged", Duration::from_millis(100), Net::converged);
-    assert_eq!(net.peer(0).node.packet_bytes(), 1_472, "probes take longer");
+    assert_eq!(net.peer(0).node.packet_bytes(), 1_472, "probing has not finished");
 }
 
 #[test]
 fn what_was_asked_for_in_small_packets_does_not_share_a_large_one() {
     let mut net = joined(84, 2);
     net.run_for(SECOND);
-    // Batches that fit the least packet each.
+    // Each batch fits in a minimum-size packet.
     for _ in 0..6 {
         publish(&mut net, 0, 20);
         net.run_for(Duration::from_millis(1));
@@ -82,7 +82,7 @@ fn what_was_asked_for_in_small_packets_does_not_share_a_large_one() {
     net.settle(1);
     net.run_for(Duration::from_millis(10));
     let sent = net.recording.take().unwrap();
-    // The path is probed as well, with full packets.
+    // Exclude the full-size MTU probes.
     let answers = sent.iter().filter(|(from, .., bytes)| *from == 0 && bytes.len() < 1_472);
     let answers = answers.map(|(.., bytes)| bytes.len());
     let (count, largest) = (answers.clone().count(), answers.max());
@@ -120,11 +120,11 @@ fn members_who_can_not_send_each_other_records_are_told() {
             faults == [PathFault::Blocked, PathFault::BlockedFrom]
         })
     };
-    net.run_while("both know", 5 * SECOND, told);
+    net.run_while("both peers report the fault", 5 * SECOND, told);
     net.links.mtu = 1_472;
     net.run_while("converged", 10 * SECOND, Net::converged);
     let well = |net: &Net| (0..2).all(|at| net.peer(at).node.path_faults().next().is_none());
-    net.run_while("all is well", 20 * SECOND, well);
+    net.run_while("faults are cleared", 20 * SECOND, well);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn everything_but_batches_fits_the_least_path() {
         publish(&mut net, index, 50);
     }
     net.run_while("converged", 5 * SECOND, Net::converged);
-    // Streams of many lives, so that lists of them are long.
+    // Restart peers repeatedly, so that stream lists become long.
     for boot in 2..5 {
         for index in 14..24 {
             net.kill(index);

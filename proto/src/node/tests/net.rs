@@ -1,4 +1,5 @@
-//! A network in virtual time: real nodes, packets that are late, lost, doubled or cut off.
+//! A simulated network in virtual time, which delays, drops, duplicates and partitions the packets
+//! of real nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,17 +17,17 @@ use crate::time::{Instant, Now, Wall};
 use crate::wire::batch::Records;
 use crate::wire::record::Record;
 
-/// What the links do to packets.
+/// The properties of all links.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Links {
     pub(super) loss_percent: usize,
     pub(super) double_percent: usize,
     pub(super) delay: Duration,
-    /// Up to this much is added, drawn anew for each packet: reorders them.
+    /// Maximum random delay added to each packet, which causes reordering.
     pub(super) jitter: Duration,
-    /// Larger packets vanish,
+    /// The largest packet that is delivered.
     pub(super) mtu: usize,
-    /// or the system refuses to send them.
+    /// Whether larger packets are rejected when sent, instead of silently dropped.
     pub(super) refuses: bool,
 }
 
@@ -48,14 +49,14 @@ pub(super) struct Peer {
     pub(super) applied: BTreeMap<Origin, RangeSet>,
     pub(super) keys: BTreeSet<Vec<u8>>,
     pub(super) flushes: Vec<FlushReason>,
-    /// What all parts of all flushes dropped.
+    /// The union of everything flushed.
     pub(super) flushed: Touched,
-    /// Once it has left: whether somebody had confirmed its records.
+    /// Set after leaving: whether a peer confirmed this one's records.
     pub(super) left: Option<bool>,
     pub(super) arrived_at: BTreeMap<Origin, Instant>,
-    /// Records that were issued and wait for the driver.
+    /// Records that are issued but not yet published by the driver.
     pub(super) queue: VecDeque<u64>,
-    /// Whether the driver takes them.
+    /// Whether the driver drains `queue`.
     pub(super) drains: bool,
     deadline: Option<Instant>,
     paused: bool,
@@ -77,24 +78,25 @@ pub(super) struct Net {
     pub(super) peers: Vec<Option<Peer>>,
     pub(super) links: Links,
     pub(super) multicast_works: bool,
-    /// How many packets to one receiver still pass before one is lost.
+    /// The number of packets to deliver before dropping exactly one.
     pub(super) lose_after: Option<u64>,
-    /// What peers that are started without keys of their own get.
+    /// The default keyring for peers started without one.
     pub(super) keys: Keyring,
-    /// Everything sent, when a test wants to look at it.
+    /// If set, captures every packet sent.
     pub(super) recording: Option<Vec<(usize, SocketAddr, Vec<u8>)>>,
     pub(super) packets: u64,
     pub(super) sent_by: Vec<u64>,
     pub(super) bytes_by: Vec<u64>,
-    /// When each record was issued, by the clock on the wall of the test.
+    /// When each record was issued, on the test's reference clock.
     pub(super) issued: BTreeMap<Origin, Vec<Instant>>,
-    /// How far each peer's clock is ahead of that one.
+    /// How far each peer's clock is ahead of the reference clock.
     pub(super) ahead: BTreeMap<usize, Duration>,
-    /// Everything sent, folded into one number: equal for equal runs.
+    /// A hash of every packet sent, for comparing runs.
     pub(super) transcript: u64,
-    /// Hosts that have other addresses than [`addr`] gives them: the first one is where they send from.
+    /// The addresses of hosts that do not use the default from [`addr`]. The first is the source
+    /// address.
     pub(super) places: BTreeMap<usize, Vec<SocketAddr>>,
-    /// Addresses that a peer's socket can't send to.
+    /// Returns `true` for destinations that a peer's socket cannot send to.
     pub(super) deny: Option<fn(usize, SocketAddr) -> bool>,
     cut: BTreeSet<(usize, usize)>,
     flights: BTreeSet<Flight>,
@@ -150,7 +152,7 @@ impl Net {
         }
     }
 
-    /// `n` peers that know the first one as their seed.
+    /// Creates a network of `n` peers with peer 0 as their seed.
     pub(super) fn with_peers(seed: u64, n: usize) -> Self {
         let mut net = Self::new(seed);
         for index in 0..n {
@@ -166,7 +168,7 @@ impl Net {
         }
     }
 
-    /// What the clocks of a peer say.
+    /// Returns the time on a peer's clocks.
     pub(super) fn now_at(&self, index: usize) -> Now {
         Now { at: self.now + self.ahead_of(index), ..self.now() }
     }
@@ -175,7 +177,7 @@ impl Net {
         self.ahead.get(&index).copied().unwrap_or_default()
     }
 
-    /// A peer's horizon on the clock of the test.
+    /// Returns a peer's watermark on the reference clock.
     pub(super) fn horizon(&self, index: usize) -> Option<Instant> {
         Some(self.peer(index).node.horizon()? - self.ahead_of(index))
     }
@@ -215,7 +217,7 @@ impl Net {
         }
     }
 
-    /// Stops a process, as SIGSTOP does: what arrives meanwhile waits in its socket.
+    /// Pauses or resumes a process, like `SIGSTOP`. Incoming packets wait in its socket.
     pub(super) fn pause(&mut self, index: usize, paused: bool) {
         let peer = self.peers[index].as_mut().unwrap();
         peer.paused = paused;
@@ -226,7 +228,7 @@ impl Net {
         }
     }
 
-    /// A driver that takes what it has to apply no more, but reads its socket and sends.
+    /// Makes a driver stop or resume processing outputs. It still receives and sends packets.
     pub(super) fn slow(&mut self, index: usize, slow: bool) {
         self.peers[index].as_mut().unwrap().slow = slow;
         self.settle(index);
@@ -258,7 +260,7 @@ impl Net {
         (0..self.peers.len()).filter(|&i| self.peers[i].is_some())
     }
 
-    /// Publishes one record if there is room.
+    /// Publishes one record. Returns `false` if the node has no capacity.
     pub(super) fn publish(&mut self, index: usize, hash: u64, key: Option<&[u8]>) -> bool {
         let now = self.now_at(index);
         let node = self.node(index);
@@ -277,13 +279,13 @@ impl Net {
         self.issued.entry(origin).or_default().push(self.now);
     }
 
-    /// Issues a record as an application does: it is in the queue, and the driver has not looked.
+    /// Adds a record to the driver's queue without running the driver, as an application does.
     pub(super) fn enqueue(&mut self, index: usize, hash: u64) {
         self.peers[index].as_mut().unwrap().queue.push_back(hash);
         self.note_issue(index);
     }
 
-    /// Publishes one record without asking whether the node would rather wait.
+    /// Publishes one record, ignoring backpressure.
     pub(super) fn publish_at_once(&mut self, index: usize, hash: u64) {
         let now = self.now_at(index);
         let users = Namespace::new("users").unwrap();
@@ -292,7 +294,8 @@ impl Net {
         self.settle(index);
     }
 
-    /// Publishes records `from..to` as far as there is room, without sending; returns how many.
+    /// Publishes records `from..to` while there is capacity, without sending. Returns the number
+    /// published.
     pub(super) fn gather(&mut self, index: usize, from: u64, to: u64) -> u64 {
         let now = self.now_at(index);
         let users = Namespace::new("users").unwrap();
@@ -313,7 +316,7 @@ impl Net {
         self.settle(to);
     }
 
-    /// Polls a node as a driver does.
+    /// Runs one driver iteration for a node.
     pub(super) fn settle(&mut self, index: usize) {
         let now = self.now_at(index);
         let ahead = self.ahead_of(index);
@@ -355,7 +358,7 @@ impl Net {
         self.packets += 1;
         if !multicast {
             self.sent_by[from] += 1;
-            // With the headers of IPv4 and UDP.
+            // Include the IPv4 and UDP headers.
             self.bytes_by[from] += bytes.len() as u64 + 28;
         }
         for chunk in bytes.chunks(8) {
@@ -405,7 +408,7 @@ impl Net {
         }
     }
 
-    /// Runs until the virtual moment `until`.
+    /// Runs until the virtual time `until`.
     pub(super) fn run_until(&mut self, until: Instant) {
         loop {
             let flight = self.flights.first().map(|flight| flight.at);
@@ -449,11 +452,11 @@ impl Net {
         self.run_until(self.now + time);
     }
 
-    /// Runs until `done` holds, looking every `step`; panics after `most`.
+    /// Runs until `done` returns `true`, checking every millisecond. Panics after `timeout`.
     pub(super) fn run_while(&mut self, what: &str, most: Duration, done: impl Fn(&Self) -> bool) {
         let end = self.now + most;
         while !done(self) {
-            assert!(self.now < end, "not within {most:?}: {what}");
+            assert!(self.now < end, "timed out after {most:?} waiting for: {what}");
             self.run_for(Duration::from_millis(1));
         }
     }
@@ -463,7 +466,7 @@ impl Net {
         self.live().all(|index| self.peer(index).node.live_members() == live - 1)
     }
 
-    /// Whether every live peer has applied everything any live peer has.
+    /// Returns `true` if all live peers have the same applied positions and no gaps.
     pub(super) fn converged(&self) -> bool {
         let mut marks = self.live().map(|index| self.peer(index).node.marks());
         let first = marks.next().unwrap();
@@ -521,7 +524,8 @@ impl Peer {
 }
 
 impl Node {
-    /// Walking a full log after every packet would take minutes; every so often finds as much.
+    /// Checks the invariants, but only periodically for a large log or mesh, where checking after
+    /// every packet would take minutes.
     fn check_invariants_cheaply(&self) {
         let every = if self.log_bytes().0 < 50_000 && self.live_members() < 20 { 1 } else { 500 };
         if self.sending.packets.is_multiple_of(every) {
@@ -529,18 +533,18 @@ impl Node {
         }
     }
 
-    /// Up to where each stream is applied, but for those of which nothing is.
+    /// Returns the nonzero applied position of each stream.
     pub(super) fn marks(&self) -> Vec<(Origin, Seq)> {
         let marks = self.streams.all_marks().map(|(origin, applied, _)| (origin, applied));
         marks.filter(|(_, applied)| applied.0 > 0).collect()
     }
 
-    /// What waits to be applied.
+    /// Returns the number of outputs that the driver has not processed.
     pub(super) fn waiting_outputs(&self) -> usize {
         self.outputs.len()
     }
 
-    /// What a day without traffic does to the log: of what it dropped before, nothing is known.
+    /// Ages the log by a day, which drops the summaries of previously evicted records.
     pub(super) fn age_log(&mut self, now: Instant) {
         self.streams.expire(now + SUMMARY_AGE);
     }

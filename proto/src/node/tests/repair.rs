@@ -1,4 +1,4 @@
-//! What peers do about records that they can't get, in whole meshes.
+//! Mesh tests of loss recovery and unrecoverable ranges.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::limits::{FLUSH_SPREAD, INTRODUCTION_PATIENCE, OUTPUTS_MAX};
 use crate::shards::ShardSet;
 use crate::wire::section::{Pull, StreamRange};
 
-/// Three peers with small logs; peer 0 publishes more than they hold while peer 2 is cut off.
+/// Returns three peers with small logs, where peer 0 has published more than they hold while peer 2
+/// was partitioned.
 fn cut_off_for_more_than_the_logs_hold(seed: u64) -> Net {
     let mut net = Net::new(seed);
     for index in 0..3 {
@@ -40,13 +41,13 @@ fn what_left_every_log_ends_in_a_flush_of_the_shards_it_touched_and_no_more() {
     heal(&mut net);
     let peer = net.peer(2);
     assert!(matches!(peer.flushes[..], [FlushReason::GoneShards(_), ..]), "{:?}", peer.flushes);
-    assert_eq!(peer.node.stats().flushes[1], peer.flushes.len() as u64, "each is counted");
+    assert_eq!(peer.node.stats().flushes[1], peer.flushes.len() as u64, "every flush is counted");
     // The records' hashes are small numbers, which all lie in shard 0.
     let flushed: Vec<_> = peer.flushed.within().map(|(name, s)| (name.as_str(), *s)).collect();
     assert_eq!(flushed, [("users", ShardSet::from_words([1, 0, 0, 0]))]);
     assert!(net.peer(1).flushes.is_empty());
     let FlushReason::GoneShards(range) = peer.flushes[0] else { panic!("checked above") };
-    assert!(range.lo.0 == 1 && range.hi.0 < 300_000, "the rest came from the logs: {range:?}");
+    assert!(range.lo.0 == 1 && range.hi.0 < 300_000, "the rest is pulled from the logs: {range:?}");
     assert_eq!(range.origin, origin(&net, 0));
 }
 
@@ -58,12 +59,12 @@ fn a_flush_of_everything_is_spread_and_counts_as_missing_until_its_end() {
         net.node(index).age_log(now);
     }
     net.cut(&[0, 1], &[2], false);
-    net.run_while("a first part", 40 * SECOND, |net| !net.peer(2).flushed.is_nothing());
+    net.run_while("the first flush part", 40 * SECOND, |net| !net.peer(2).flushed.is_nothing());
     let began = net.now;
     let whole = |net: &Net| net.peer(2).flushed.is_everything();
     while !whole(&net) {
         let missing = net.peer(2).node.streams().any(|stream| stream.missing > 200_000);
-        assert!(missing && net.peer(2).flushes.is_empty(), "before its last part");
+        assert!(missing && net.peer(2).flushes.is_empty(), "range completed before the last part");
         net.run_for(Duration::from_millis(1));
     }
     let took = net.now.saturating_since(began);
@@ -72,8 +73,8 @@ fn a_flush_of_everything_is_spread_and_counts_as_missing_until_its_end() {
     assert!(matches!(net.peer(2).flushes[0], FlushReason::Gone(_)));
 }
 
-/// Publishes one record after a second of silence and loses the `nth` packet after that, to
-/// whomever it goes. Returns how long it took until all have the record.
+/// Publishes one record after an idle second, and drops the `nth` packet sent after that. Returns
+/// the time until every peer has the record.
 fn lose_one(net: &mut Net, round: u64, nth: u64) -> Duration {
     net.run_for(SECOND);
     let began = net.now;
@@ -85,7 +86,7 @@ fn lose_one(net: &mut Net, round: u64, nth: u64) -> Duration {
         others().all(|at| net.peer(at).has_all(writer, round))
     };
     while !all(net) {
-        assert!(net.now < began + 5 * SECOND, "never, without packet {nth}");
+        assert!(net.now < began + 5 * SECOND, "not repaired after losing packet {nth}");
         net.run_for(Duration::from_micros(200));
     }
     net.lose_after = None;
@@ -113,7 +114,7 @@ fn any_one_lost_packet_before_silence_is_repaired_within_two_round_trips_and_25_
                 let bound = 2 * round_trip + Duration::from_millis(25);
                 assert!(took <= bound, "{took:?} without packet {nth}, at {delay:?} one way");
             }
-            assert!(net.peer(0).node.stats().pulls_answered > 0, "something was lost");
+            assert!(net.peer(0).node.stats().pulls_answered > 0, "at least one loss was repaired");
         }
     }
 }
@@ -122,7 +123,7 @@ fn any_one_lost_packet_before_silence_is_repaired_within_two_round_trips_and_25_
 fn a_split_of_a_minute_is_caught_up_with_a_second_after_it_ends() {
     for seed in 60..64 {
         let mut net = super::joined(seed, 5);
-        // A record reaches nobody on the other side; the next does.
+        // Open a gap: the first record is lost across the partition, and the second arrives.
         net.cut(&[0, 1], &[2, 3, 4], true);
         publish(&mut net, 0, 1);
         net.run_for(Duration::from_millis(1));
@@ -169,10 +170,10 @@ fn what_fills_many_small_holes_travels_together() {
     }
     net.links.loss_percent = 0;
     let all = |net: &Net| net.peer(1).has_all(origin(net, 0), RECORDS);
-    net.run_while("all have it", SECOND, all);
+    net.run_while("peer 1 has all records", SECOND, all);
     assert!(net.peer(0).node.stats().batches_repaired - repaired >= RECORDS / 4);
     let more = sent(&net) - before - RECORDS;
-    assert!(more < RECORDS / 5, "{more} packets for {} holes", RECORDS / 2);
+    assert!(more < RECORDS / 5, "{more} packets for {} gaps", RECORDS / 2);
 }
 
 #[test]
@@ -192,11 +193,11 @@ fn one_lost_packet_to_a_group_of_twenty_is_not_repeated_twenty_times() {
     net.run_for(Duration::from_micros(10));
     net.links.loss_percent = 0;
     let all = |net: &Net| (1..20).all(|at| net.peer(at).has_all(origin(net, 0), 1));
-    net.run_while("all have it", SECOND, all);
+    net.run_while("all peers have the record", SECOND, all);
     let repaired = net.peer(0).node.stats().batches_repaired - before;
     assert!(repaired < 10, "{repaired} packets for 19 peers");
 
-    // Nor when their first requests were lost as well, and they want it in small packets.
+    // The same holds for retried pulls, which request small packets.
     net.run_for(SECOND);
     let before = net.peer(0).node.stats().batches_repaired;
     let ranges = vec![StreamRange { origin: origin(&net, 0), lo: Seq(1), hi: Seq(1) }];
@@ -219,7 +220,7 @@ fn a_joiner_publishes_when_all_it_found_know_its_stream() {
         |net: &Net, at: usize| net.peer(at).node.streams().any(|stream| stream.origin == joiner);
     let began = net.now;
     while net.peer(5).node.live_members() == 0 || !net.peer(5).node.has_room() {
-        assert!(net.now < began + 10 * SECOND, "held back for ever");
+        assert!(net.now < began + 10 * SECOND, "publishing was never unblocked");
         net.run_for(Duration::from_micros(50));
     }
     let found: Vec<_> = net.peer(5).node.members().map(|(identity, _)| identity.addr).collect();
@@ -235,10 +236,10 @@ fn a_joiner_waits_for_a_silent_member_only_so_long() {
     let mut net = super::joined(53, 4);
     net.cut(&[3], &[0, 1, 2, 4], true);
     net.start(4, config(4, 1), &[addr(0)]);
-    net.run_while("found", 5 * SECOND, |net| net.peer(4).node.live_members() > 0);
+    net.run_while("a member is discovered", 5 * SECOND, |net| net.peer(4).node.live_members() > 0);
     let found = net.now;
-    assert!(!net.peer(4).node.has_room(), "peer 3 can't confirm");
-    net.run_while("patience ends", 3 * SECOND, |net| net.peer(4).node.has_room());
+    assert!(!net.peer(4).node.has_room(), "peer 3 cannot acknowledge");
+    net.run_while("publishing is unblocked", 3 * SECOND, |net| net.peer(4).node.has_room());
     assert!(net.now.saturating_since(found) <= INTRODUCTION_PATIENCE + Duration::from_millis(10));
 }
 
@@ -247,7 +248,7 @@ fn what_a_slow_driver_has_no_room_for_is_pulled_later() {
     let mut net = super::joined(54, 3);
     net.slow(2, true);
     publish(&mut net, 0, 40_000);
-    // It confirms nothing while nothing is applied: then nobody waits for it.
+    // Peer 2 acknowledges nothing while it applies nothing, so the window stops waiting for it.
     net.run_for(2 * SECOND);
     let flood = |net: &mut Net| {
         for round in 0..2 * OUTPUTS_MAX as u64 {
@@ -259,8 +260,8 @@ fn what_a_slow_driver_has_no_room_for_is_pulled_later() {
     let issued = net.peer(0).node.stats().records_issued;
     assert!(net.peer(2).node.waiting_outputs() <= OUTPUTS_MAX + 16);
     let backlog = net.peer(2).node.stats().drops[DropReason::Backlog as usize];
-    assert!(backlog > 0, "it was full");
-    net.run_while("the others go on", 5 * SECOND, |net| {
+    assert!(backlog > 0, "the output queue overflowed");
+    net.run_while("peer 1 has all records", 5 * SECOND, |net| {
         net.peer(1).has_all(origin(net, 0), issued)
     });
     net.slow(2, false);
