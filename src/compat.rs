@@ -6,15 +6,16 @@
 
 #![expect(deprecated, reason = "this module implements the deprecated names")]
 
-use crate::coherence::{
-    Cache, Codec, ConsistencyToken, EntryOptions, PublishError, Reservation, Written,
-};
-pub use crate::coherence::{
+use crate::cache::{Cache, Reservation, Written};
+use crate::mailbox::ConsistencyToken;
+use crate::mesh::{Mesh, MeshBuilder};
+use crate::publish::EntryOptions;
+pub use crate::replicated::{
     Replicated as Held, ReplicatedBuilder as HeldBuilder, ReplicatedError as HeldError,
     ReplicatedMaps as HeldMaps, ReplicatedMeta as HeldMeta, ReplicatedState as HeldState,
     ReplicatedWrite as HeldWrite,
 };
-use crate::mesh::{Mesh, MeshBuilder};
+use crate::types::{Codec, PublishError};
 pub use crate::view::ReplicatedMetrics as HeldFigures;
 use crate::view::{Family, Metrics, StreamStatus};
 
@@ -189,7 +190,7 @@ impl Metrics {
 pub(crate) mod simulator {
     use std::path::Path;
 
-    use crate::coherence::{Replicated as Held, ReplicatedError as HeldError};
+    use crate::replicated::{Replicated as Held, ReplicatedError as HeldError};
     use crate::sim::{PeerAt, Sim};
 
     #[cfg(feature = "planted")]

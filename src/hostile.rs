@@ -2,7 +2,7 @@
 //!
 //! Not part of the public API.
 
-use crate::coherence::ConsistencyToken;
+use crate::mailbox::ConsistencyToken;
 
 pub use weft_proto::hostile::{Decoder, Target, section_kinds};
 
@@ -19,12 +19,12 @@ fn token(bytes: &[u8]) {
 pub fn targets() -> impl Iterator<Item = Target> {
     let own = [
         Target { name: "directory", make: || Box::new(crate::directory::any_sections()) },
-        Target { name: "holding", make: || Box::new(crate::coherence::any_message) },
+        Target { name: "holding", make: || Box::new(crate::replicated::any_message) },
         #[cfg(feature = "regions")]
         Target { name: "frame", make: || Box::new(crate::region::any_frame) },
         #[cfg(feature = "regions")]
         Target { name: "asks", make: || Box::new(crate::region::any_asks) },
-        Target { name: "question", make: || Box::new(crate::coherence::any_question) },
+        Target { name: "question", make: || Box::new(crate::rpc::any_question) },
         Target { name: "token", make: || Box::new(token) },
     ];
     weft_proto::hostile::TARGETS.iter().copied().chain(own)

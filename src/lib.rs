@@ -75,43 +75,58 @@
 
 #![deny(unsafe_code)]
 
-mod coherence;
+mod cache;
 mod compat;
 mod directory;
 #[doc(hidden)]
 pub mod file;
 #[doc(hidden)]
 pub mod hostile;
+mod loading;
 mod log;
+mod mailbox;
 mod mesh;
 mod net;
+mod ops;
 mod peer;
 pub mod presets;
+mod publish;
 #[cfg(feature = "regions")]
 mod region;
+mod registry;
+mod replicated;
+mod rpc;
 mod run;
 #[cfg(feature = "sim")]
 pub mod sim;
+mod snapshot;
 #[doc(hidden)]
 pub mod text;
 mod trace;
+mod types;
 mod view;
 mod watch;
 
+pub use crate::cache::{
+    BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, Figure, GroupWrite, Loaded,
+    Reservation, Reservations, RestoreError, Restored, Scan, Stale, Transaction, TransactionError,
+    Versioned, Write, WriteError, Written,
+};
+pub use crate::loading::{Answer, FetchError, Load, Loader, LoadingBuilder, LoadingCache};
+pub use crate::mailbox::{AckEvent, AckEvents, Behind, ConsistencyToken, InvalidToken};
+pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
+pub use crate::publish::{EntryOptions, Publishing};
+pub use crate::replicated::{
+    Pages, Past, RecordId, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedMaps,
+    ReplicatedMeta, ReplicatedState, ReplicatedWrite, Snapshot, check_join,
+};
 #[cfg(feature = "json")]
-pub use coherence::Json;
+pub use crate::types::Json;
 #[cfg(feature = "postcard")]
-pub use coherence::Postcard;
-pub use coherence::{
-    Ack, AckError, AckEvent, AckEvents, Acked, Acks, Answer, BeginGroupWrite, BeginWrite, Behind,
-    Cache, CacheBuilder, CacheError, Codec, CodecError, CoherenceState, ConsistencyToken,
-    EntryOptions, FetchError, Figure, GroupWrite, InvalidScope, InvalidToken, Invalidate,
-    KeyTooLong, Lease, LeaseCall, Load, LoadError, Loaded, Loader, LoadingBuilder, LoadingCache,
-    Message, Missing, NAMESPACES_MAX, NamespaceError, Pages, Past, Policy, PolicyError,
-    PublishError, Publishing, Raw, RecordId, Replicated, ReplicatedBuilder, ReplicatedError,
-    ReplicatedMaps, ReplicatedMeta, ReplicatedState, ReplicatedWrite, Reservation, Reservations,
-    RestoreError, Restored, Scan, Scope, Snapshot, Stale, Transaction, TransactionError, Versioned,
-    Write, WriteError, Written, check_join,
+pub use crate::types::Postcard;
+pub use crate::types::{
+    CacheError, Codec, CodecError, InvalidScope, KeyTooLong, LoadError, NAMESPACES_MAX,
+    NamespaceError, Policy, PolicyError, PublishError, Raw, Scope,
 };
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports the deprecated names")]

@@ -2,8 +2,9 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::coherence::{Codec, Raw, Replicated, ReplicatedError};
 use crate::mesh::{Mesh, Multicast, StartError};
+use crate::replicated::{Replicated, ReplicatedError};
+use crate::types::{Codec, Raw};
 
 /// The group by which the peers of one host find each other.
 const GROUP: SocketAddr =

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_cache::sync::{after_fork, before_fork, forked};
 use weft_proto::event::NodeConfig;
 use weft_proto::horizon::{HorizonConfig, Policy};
 use weft_proto::id::{Boot, ClusterName, InvalidName, Label, PeerName};
@@ -14,10 +15,11 @@ use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PAC
 use super::Mesh;
 use super::profile::Profile;
 use super::readiness::Readiness;
-use crate::coherence::{self, Registry, Scope, Scopes};
 use crate::net::{self, AdvertiseError};
+use crate::registry::Registry;
 use crate::run::seeds::InvalidSeed;
 use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
+use crate::types::{Scope, Scopes};
 use crate::view::HorizonPolicy;
 use weft_cache::{Horizon, TimeSource};
 
@@ -434,7 +436,7 @@ impl MeshBuilder {
     pub async fn start(self) -> Result<Mesh, StartError> {
         let cluster = ClusterName::new(&self.cluster)?;
         let hasher = cluster.key_hasher();
-        net::at_forks(coherence::before_fork, coherence::after_fork, coherence::forked);
+        net::at_forks(before_fork, after_fork, forked);
         let profile = self.profile()?;
         let mut registry = if self.standalone {
             Registry::new(Horizon::alone()).with_time(self.time.clone().unwrap_or_default())

@@ -22,17 +22,21 @@ pub use self::keys::{KeysError, new_key};
 use self::profile::Profile;
 pub use self::readiness::Gate;
 use self::readiness::Readiness;
-use crate::coherence::{
-    AckError, AckEvents, Acked, Acks, Cache, CacheBuilder, CacheError, Codec, ConsistencyToken,
-    Invalidate, Lease, Membership, Message, Missing, Named, PublishError, Publisher, Registry,
-    ReplicatedBuilder, ReplicatedState, Scope, Target, acks_of,
-};
+use crate::cache::{Cache, CacheBuilder};
 pub use crate::directory::InvalidFact;
 use crate::log;
+use crate::mailbox::{AckEvents, ConsistencyToken};
 pub use crate::net::{AdvertiseError, BindError, MulticastError};
+use crate::ops::{
+    AckError, Acked, Acks, Invalidate, Lease, Message, Missing, Named, Target, acks_of,
+};
+use crate::publish::{Membership, Publisher};
+use crate::registry::Registry;
+use crate::replicated::{ReplicatedBuilder, ReplicatedState};
 pub use crate::run::seeds::{InvalidSeed, SeedSpec};
 use crate::run::{LOOP_FAILED, Running};
 pub use crate::run::{Multicast, StartError};
+use crate::types::{CacheError, Codec, PublishError, Scope};
 use crate::view::View;
 pub use crate::view::{
     Family, Flushes, HealthRules, HorizonPolicy, HorizonStatus, Member, MemberState, MetricKind,

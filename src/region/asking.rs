@@ -19,8 +19,11 @@ use weft_proto::limits::LABEL_BYTES_MAX;
 use super::freshness::{Claims, Freshness};
 use super::known::{Known, LiveGateway, NAMESPACE};
 use super::progress::Inquiry;
-use crate::coherence::{Behind, CacheBuilder, ConsistencyToken, ReplicatedError, ask};
+use crate::cache::CacheBuilder;
+use crate::mailbox::{Behind, ConsistencyToken};
 use crate::mesh::Mesh;
+use crate::replicated::ReplicatedError;
+use crate::rpc::ask;
 use crate::view::MemberState;
 
 /// How often gateways are asked.

@@ -10,7 +10,8 @@ use super::frame::Frame;
 use super::freshness::moment_of;
 use super::gaps::Gaps;
 use super::import::{Importer, Neighbour, NotTaken};
-use crate::coherence::{Comparing, Failure, is_replicated, pass_on};
+use crate::ops::pass_on;
+use crate::replicated::{Comparing, Failure, is_replicated};
 
 /// A gateway that answers.
 pub(crate) trait OtherSide: Send {

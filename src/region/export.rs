@@ -16,7 +16,8 @@ use weft_proto::wire::record::split_message;
 use super::frame::{Frame, Frames, Records};
 use super::values::{Told, Values};
 use super::{Carried, only_drops};
-use crate::coherence::{Registry, with_remaining_ttl};
+use crate::registry::Registry;
+use crate::replicated::with_remaining_ttl;
 use crate::watch::{AppliedBatch, AppliedRun, Part, RecordKind, Watch};
 
 /// Frames are sent when so much waits, or nothing more is there.

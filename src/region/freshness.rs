@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 use weft_cache::BootTime;
 use weft_proto::id::{Label, Origin, Seq};
 
-use crate::coherence::{ConsistencyToken, PublishError, Registry};
+use crate::mailbox::ConsistencyToken;
+use crate::registry::Registry;
+use crate::types::PublishError;
 
 /// Answers that wait for this peer's own horizon.
 const CLAIMS_MAX: usize = 1_024;

@@ -25,9 +25,12 @@ use super::freshness::{Carriers, Freshness, Moments};
 use super::gaps::Gaps;
 use super::known::Known;
 use super::{Carried, only_drops};
-use crate::coherence::{
-    ConsistencyToken, Outgoing, PublishError, Publisher, Registry, ReplicatedError, pass_on,
-};
+use crate::mailbox::ConsistencyToken;
+use crate::ops::pass_on;
+use crate::publish::{Outgoing, Publisher};
+use crate::registry::Registry;
+use crate::replicated::ReplicatedError;
+use crate::types::PublishError;
 
 /// How long it may take until what an earlier importer had published is applied here.
 const CATCHES_UP: Duration = Duration::from_secs(1);

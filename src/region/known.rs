@@ -13,8 +13,11 @@ use weft_proto::id::{Label, PeerId, PeerName};
 use weft_proto::rng::mix;
 
 use super::routes::{Path, routes};
-use crate::coherence::{Asked, Figure, Raw, Replicated, ReplicatedError};
+use crate::cache::Figure;
+use crate::loading::Asked;
 use crate::mesh::Mesh;
+use crate::replicated::{Replicated, ReplicatedError};
+use crate::types::Raw;
 use crate::view::MemberState;
 
 /// The namespace that holds it.

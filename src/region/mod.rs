@@ -49,7 +49,8 @@ use weft_proto::id::{KeyHasher, Label};
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::VERSION_MAX;
 
-use crate::coherence::{Registry, is_replicated};
+use crate::registry::Registry;
+use crate::replicated::is_replicated;
 use crate::watch::Cursor;
 
 pub(crate) use self::asking::any_asks;

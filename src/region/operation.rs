@@ -18,8 +18,11 @@ use weft_proto::id::{Label, PeerName};
 
 use super::asking::{ASK_EVERY, Asks, Regions};
 use super::progress::{Inquiry, Progress, Stage, first};
-use crate::coherence::{ConsistencyToken, Invalidate, PublishError, Refusal, has_reached};
+use crate::mailbox::ConsistencyToken;
 use crate::mesh::Mesh;
+use crate::ops::{Invalidate, Refusal};
+use crate::rpc::has_reached;
+use crate::types::PublishError;
 use crate::view::OperationStats;
 
 /// Unless the caller says otherwise: for an invalidation, and for anything, which may be long values.

@@ -13,7 +13,8 @@ use thiserror::Error;
 use weft_proto::id::PeerId;
 
 use super::import::Importer;
-use crate::coherence::{PublishError, has_reached, has_values};
+use crate::rpc::{has_reached, has_values};
+use crate::types::PublishError;
 
 /// Peers that are asked at a time: their answers fit into any socket buffer.
 const ASKED_AT_ONCE: usize = 128;

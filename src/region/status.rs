@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use crate::coherence::Figure;
+use crate::cache::Figure;
 
 /// The state of a gateway's link to one remote region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use weft_proto::id::Origin;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-use crate::coherence::Pieces;
+use crate::replicated::Pieces;
 
 /// Streams and namespaces that are remembered. Beyond it all are forgotten, and less is said of what is between two records.
 const STREAMS_MAX: usize = 16_384;

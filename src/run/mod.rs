@@ -33,9 +33,10 @@ use weft_proto::id::PeerName;
 use weft_proto::key::{Key, KeyId};
 use weft_proto::node::KeyRefusal;
 
-use crate::coherence::{PublishQueue, Registry};
 use crate::log;
 use crate::net::Waker;
+use crate::publish::PublishQueue;
+use crate::registry::Registry;
 use crate::view::View;
 use crate::watch::Channel;
 use weft_cache::sync::woken;

@@ -2,7 +2,7 @@
 
 use weft_proto::event::Planted;
 
-use crate::coherence::HeldPlanted;
+use crate::replicated::Planted as HeldPlanted;
 
 /// A bug that can be injected into simulated peers, to test the invariant checkers.
 #[doc(alias = "InjectedBug")]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::options::PeerAt;
 use super::process::Process;
 use super::world::Sim;
-use crate::coherence::{
-    Acked, Codec, ConsistencyToken, Message, PublishError, Raw, Replicated, ReplicatedBuilder,
-    ReplicatedError,
-};
+use crate::mailbox::ConsistencyToken;
+use crate::ops::{Acked, Message};
+use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedError};
+use crate::types::{Codec, PublishError, Raw};
 
 impl Sim {
     /// Opens a replicated namespace at a peer, with a size limit of `limit` bytes.

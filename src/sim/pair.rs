@@ -20,7 +20,7 @@ use super::clock::{Clock, SharedClock};
 use super::links::nanos;
 use super::process::Process;
 use super::world::CLUSTER;
-use crate::coherence::{Cache, CacheBuilder};
+use crate::cache::{Cache, CacheBuilder};
 use crate::peer::{Driver, Event};
 
 /// Virtual time begins here, so that moments before the start can be told.

@@ -17,8 +17,9 @@ use super::clock::SharedClock;
 use super::injected_bugs::Plant;
 use super::network::Wire;
 use super::options::{Note, PeerAt};
-use crate::coherence::{PublishQueue, Publisher, Registry};
 use crate::peer::{Driver, Event, Peer};
+use crate::publish::{PublishQueue, Publisher};
+use crate::registry::Registry;
 #[cfg(feature = "planted")]
 use weft_cache::BootTime;
 use weft_cache::{Horizon, TimeSource};

@@ -12,7 +12,7 @@ use weft_proto::member::{Acquaintance, Identity};
 use super::options::{PeerAt, StartOptions};
 use super::rng::Draw;
 use super::world::Sim;
-use crate::coherence::Cache;
+use crate::cache::Cache;
 
 const KEY: [u8; 32] = *b"a key that everybody may know...";
 /// The largest mesh that is sealed: two peers that have met keep ciphers of each other, which for all

@@ -23,7 +23,7 @@ use super::network::{Event, Flight, Wire};
 use super::options::{Note, PeerAt, StartOptions, Totals};
 use super::process::Process;
 use super::rng::Draw;
-use crate::coherence::{Cache, CacheBuilder};
+use crate::cache::{Cache, CacheBuilder};
 
 /// The mesh that all simulated peers belong to.
 pub(super) const CLUSTER: &str = "simulated";
@@ -251,7 +251,7 @@ impl Sim {
 
     /// What a peer has published and not numbered yet.
     #[cfg(feature = "planted")]
-    pub(super) fn queue(&self, at: PeerAt) -> &crate::coherence::PublishQueue {
+    pub(super) fn queue(&self, at: PeerAt) -> &crate::publish::PublishQueue {
         &self.processes[at.0].queue
     }
 

@@ -9,8 +9,8 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure, USAGE};
 use super::namespace::NamespaceArg;
-use crate::http::types::InvalidateAnswer;
 use crate::http::MessageRequest;
+use crate::http::types::InvalidateAnswer;
 
 /// Publish a message to the watchers of a key.
 ///

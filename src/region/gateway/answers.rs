@@ -17,12 +17,14 @@ use weft_proto::id::Label;
 
 use super::Inner;
 use super::connection::Connection;
-use crate::coherence::{Asked, ConsistencyToken, Question};
+use crate::loading::Asked;
+use crate::mailbox::ConsistencyToken;
 use crate::region::asking::Asks;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::{age_here, nanos};
 use crate::region::import::Positions;
 use crate::region::progress::INQUIRY_BYTES_MAX;
+use crate::rpc::Question;
 
 /// The longest anybody waits for a token, which may be forged and never come true.
 pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(60);

@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Inner;
 use super::connection::Connection;
-use crate::coherence::answer;
 use crate::log;
 use crate::region::comparing::{Compared, OtherSide};
 use crate::region::frame::{Frame, Frames};
+use crate::replicated::answer;
 
 /// How often values are compared though nothing is known to be missing.
 const COMPARE_EVERY: Duration = Duration::from_secs(300);

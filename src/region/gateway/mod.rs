@@ -28,8 +28,8 @@ use super::asking::Regions;
 use super::import::{Importer, Positions};
 use super::known::{Known, LiveGateway};
 use super::status::{Figures, GatewayStatus, RegionStatus};
-use crate::coherence::ReplicatedError;
 use crate::mesh::{InvalidName, Key, Mesh};
+use crate::replicated::ReplicatedError;
 
 mod answers;
 mod comparing;

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Inner;
-use crate::coherence::Registry;
 use crate::log;
 use crate::region::freshness::covers_region;
+use crate::registry::Registry;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Longer than a failover or an ordinary anti-entropy round takes.

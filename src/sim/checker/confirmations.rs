@@ -9,7 +9,7 @@ use weft_proto::id::{Origin, Seq};
 use weft_proto::range_set::RangeSet;
 
 use super::{Judge, Known};
-use crate::coherence::{Ack, Acks};
+use crate::ops::{Ack, Acks};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 

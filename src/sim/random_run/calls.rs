@@ -15,12 +15,13 @@ use weft_proto::id::{Origin, Seq};
 
 use super::items::Item;
 use super::{Run, ZONES};
-use crate::coherence::{
-    AckError, Acks, Behind, ConsistencyToken, LoadError, PublishError, ReplicatedError,
-};
+use crate::mailbox::{Behind, ConsistencyToken};
+use crate::ops::{AckError, Acks};
+use crate::replicated::ReplicatedError;
 use crate::sim::checker::Says;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
+use crate::types::{LoadError, PublishError};
 
 /// Tokens that applications remember; older ones are replaced.
 const TOKENS_MAX: usize = 8;

@@ -9,10 +9,11 @@ use std::time::Duration;
 use super::Run;
 use super::calls::{Call, Does};
 use super::workload::Act;
-use crate::coherence::{Codec, CodecError, Raw, Replicated, ReplicatedBuilder, ReplicatedMaps};
+use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedMaps};
 use crate::sim::checker::crdt::{NAMESPACE, numbers_in};
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
+use crate::types::{Codec, CodecError, Raw};
 
 const LIMIT: usize = 16 << 20;
 /// Keys, fields of each, and writes in a run.

@@ -14,7 +14,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 use super::Run;
 use super::calls::{Call, Does};
 use super::workload::Act;
-use crate::coherence::Replicated;
+use crate::replicated::Replicated;
 use crate::sim::faults::FaultKind;
 use crate::sim::links::nanos;
 use crate::sim::options::{Note, PeerAt};

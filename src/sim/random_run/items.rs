@@ -13,9 +13,10 @@ use futures_util::FutureExt as _;
 use weft_proto::time::Instant;
 
 use super::Run;
-use crate::coherence::{Cache, Codec, CodecError, Loaded, Versioned};
+use crate::cache::{Cache, Loaded, Versioned};
 use crate::sim::clock::SharedClock;
 use crate::sim::options::PeerAt;
+use crate::types::{Codec, CodecError};
 
 /// A key that no application uses. Values are dropped by another thread, at any moment; what they do
 /// to their cache must not show, or a run could not be played again.

@@ -12,9 +12,11 @@ use weft_proto::wire::record::RecordKind;
 
 use super::Run;
 use super::workload::Act;
-use crate::coherence::{Cache, EntryOptions, PublishError};
+use crate::cache::Cache;
+use crate::publish::EntryOptions;
 use crate::sim::checker::GROUPED;
 use crate::sim::options::PeerAt;
+use crate::types::PublishError;
 
 /// How long each lease lives: some end between two looks at a key, others outlive most faults.
 const LIFETIMES: [Duration; 4] = [

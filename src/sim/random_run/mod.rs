@@ -66,7 +66,10 @@ use super::links::nanos;
 use super::options::{Note, PeerAt, StartOptions};
 use super::rng::Draw;
 use super::world::{CLUSTER, Sim};
-use crate::coherence::{Cache, EntryOptions, Policy, Replicated};
+use crate::cache::Cache;
+use crate::publish::EntryOptions;
+use crate::replicated::Replicated;
+use crate::types::Policy;
 
 /// The key of sealed meshes.
 const KEY: [u8; 32] = *b"a key that everybody may know...";

@@ -11,7 +11,7 @@ use weft_proto::limits::{KEY_BYTES_MAX, PACKET_BYTES_MAX};
 use super::Run;
 use super::calls::{Call, Does};
 use super::workload::Act;
-use crate::coherence::Replicated;
+use crate::replicated::Replicated;
 use crate::sim::checker::replicated::NAMESPACE;
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;

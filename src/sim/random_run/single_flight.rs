@@ -11,9 +11,11 @@ use super::Run;
 use super::calls::{Call, Does, Reading};
 use super::items::{Item, Items};
 use super::workload::{Act, Begun, LOAD, Pending};
-use crate::coherence::{Answer, Asked, Cache, FetchError, LoadError, Others};
+use crate::cache::Cache;
+use crate::loading::{Answer, Asked, FetchError, Others};
 use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
+use crate::types::LoadError;
 
 /// Looks at the source that begin now: where, of which key, and who waits.
 #[derive(Default)]

@@ -10,8 +10,8 @@ use weft_proto::event::Marks;
 
 use super::Run;
 use super::items::{Contents, Item};
-use crate::coherence::{Codec, CodecError};
 use crate::sim::options::PeerAt;
+use crate::types::{Codec, CodecError};
 
 /// A cache, saved.
 #[derive(Clone, Debug)]

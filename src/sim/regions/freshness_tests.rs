@@ -2,8 +2,9 @@
 
 use super::tests::{FROM, SECOND, TO};
 use super::*;
-use crate::coherence::{Raw, ReplicatedBuilder, ReplicatedWrite};
+use crate::replicated::{ReplicatedBuilder, ReplicatedWrite};
 use crate::sim::tests::replicated::finish;
+use crate::types::Raw;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The application peer that writes, in a region of two gateways and one application.

@@ -38,11 +38,12 @@ use super::options::{Note, PeerAt, StartOptions};
 use super::random_run::QUEUE_AMPLE;
 use super::rng::Draw;
 use super::world::Sim;
-use crate::coherence::{Cache, Replicated, Reservation};
+use crate::cache::{Cache, Reservation};
 use crate::region::{
     Carried, Claims, Exporter, Frames, Gaps, Importer, Known, Neighbour, Source, age_here, fresh,
     in_frames,
 };
+use crate::replicated::Replicated;
 use crate::watch::{FlushCause, Flushes, Order, Part, Unpacker, WatchBatch, WatchFilter, read};
 
 pub use crate::region::Planted;

@@ -13,8 +13,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::{DELAYS, Link, Size, World};
-use crate::coherence::{Publisher, Registry, ReplicatedError, answer};
+use crate::publish::Publisher;
 use crate::region::{Compared, OtherSide};
+use crate::registry::Registry;
+use crate::replicated::{ReplicatedError, answer};
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::coherence::{Cache, PublishError};
+use crate::cache::Cache;
 use crate::sim::{Sim, StartOptions};
+use crate::types::PublishError;
 
 const QUEUE_RECORDS: u8 = 16;
 const KEYS: u8 = 100;

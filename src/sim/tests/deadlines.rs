@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::replicated::{finish, get, holders, lists, set, sorted, write};
-use crate::coherence::Replicated;
+use crate::replicated::Replicated;
 use crate::sim::Sim;
 use crate::sim::faults::FaultKind;
 use crate::sim::random_run::{self, Plan};

@@ -4,7 +4,7 @@ use std::slice;
 use std::time::Duration;
 
 use super::replicated::{get, set, write};
-use crate::coherence::Replicated;
+use crate::replicated::Replicated;
 use crate::sim::{Note, PeerAt, Plant, Sim, StartOptions};
 
 const SECOND: Duration = Duration::from_secs(1);

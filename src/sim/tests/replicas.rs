@@ -6,7 +6,8 @@ use futures_util::future::join;
 use weft_proto::rng::mix;
 
 use super::replicated::{finish, finish_all, holders, set, write};
-use crate::coherence::{AckError, ReplicatedError};
+use crate::ops::AckError;
+use crate::replicated::ReplicatedError;
 use crate::sim::{PeerAt, Sim};
 
 const SECOND: Duration = Duration::from_secs(1);

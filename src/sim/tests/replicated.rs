@@ -7,12 +7,13 @@ use std::time::{Duration, SystemTime};
 use weft_proto::event::Arrival;
 use weft_proto::rng::mix;
 
-use crate::coherence::{
-    Raw, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedWrite, Snapshot,
-};
 use crate::mesh::Mesh;
+use crate::replicated::{
+    Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedWrite, Snapshot,
+};
 use crate::sim::options::Note;
 use crate::sim::{PeerAt, Sim, StartOptions};
+use crate::types::Raw;
 
 const SECOND: Duration = Duration::from_secs(1);
 const LIMIT: usize = 64 << 20;

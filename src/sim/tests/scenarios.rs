@@ -8,8 +8,10 @@ use weft_proto::id::Origin;
 use weft_proto::limits::BEACON_DELAYS;
 use weft_proto::stream::JOIN_PULL_RECORDS_MAX;
 
-use crate::coherence::{AckError, EntryOptions, Written};
+use crate::ops::AckError;
+use crate::publish::EntryOptions;
 use crate::sim::{Note, PeerAt, Sim, StartOptions};
+use crate::types::Written;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -49,9 +51,7 @@ fn an_answer_for_an_earlier_process_is_not_taken_by_the_next_one() {
         let (to, registry) =
             (sim.node(a).origin().peer, std::sync::Arc::clone(&sim.processes[at.0].registry));
         let mut answered =
-            Box::pin(
-                async move { crate::coherence::ask(&registry, to, "users", b"who?".into()).await },
-            );
+            Box::pin(async move { crate::rpc::ask(&registry, to, "users", b"who?".into()).await });
         assert_eq!((&mut answered).now_or_never(), None);
         sim.wake(at);
         sim.run_for(SECOND / 10);

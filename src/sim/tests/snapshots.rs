@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_proto::id::KeyHasher;
 
 use super::replicated::{finish, get, set, write};
-use crate::coherence::{Replicated, ReplicatedError};
+use crate::replicated::{Replicated, ReplicatedError};
 use crate::sim::{PeerAt, Sim};
 
 const SETTLE: Duration = Duration::from_secs(40);

@@ -1,0 +1,419 @@
+//! Cache configuration and its validation.
+
+use std::any::{Any, type_name};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_proto::time::unslewed;
+
+use super::config::{Config, Reopened, ReplicaConfig};
+use super::handle::{Cache, Shared};
+use super::push::{Pushes, Versioned};
+use crate::publish::Publisher;
+use crate::registry::{Registry, Space};
+use crate::types::{CacheError, Codec, Policy, Rules};
+use weft_cache::{CAPACITY_MAX, Horizon, Removal, Settings, is_foreign};
+
+/// Configures and creates a [`Cache`].
+///
+/// Returned by [`Mesh::cache_builder`](crate::Mesh::cache_builder). By default a cache holds up to
+/// 1,000,000 entries, which never expire.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let mesh = weft::Mesh::standalone("shop").start().await?;
+/// let pages = mesh.cache_builder::<String>("pages").capacity(10_000).full_keys(true).build()?;
+/// assert!(pages.is_empty());
+/// # Ok(()) }
+/// ```
+#[must_use = "call `build` to create the cache"]
+pub struct CacheBuilder<V> {
+    namespace: String,
+    /// The defaults and the application's callbacks. `build` adds the values in `config`.
+    settings: Settings<V>,
+    /// The settings that were set explicitly.
+    config: Config,
+    /// The horizon for the staleness bound, if it is not the mesh's.
+    horizon: Option<Arc<Horizon>>,
+    is_local: bool,
+    pushes: Option<Pushes<V>>,
+    registry: Arc<Registry>,
+    publisher: Publisher,
+}
+
+impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
+    pub(crate) fn new(namespace: &str, registry: Arc<Registry>, publisher: Publisher) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            settings: Settings::new(registry.time()),
+            config: Config::default(),
+            horizon: None,
+            is_local: false,
+            pushes: None,
+            registry,
+            publisher,
+        }
+    }
+
+    /// Sets the maximum number of entries, from 1 to 2^31. Defaults to 1,000,000.
+    ///
+    /// Entries that have not been used recently are evicted to make room, and a few percent may be
+    /// evicted before the cache is completely full. The hash table reserves 26 bytes of address
+    /// space per entry, but consumes memory only as it fills.
+    #[doc(alias = "max_capacity")]
+    pub fn capacity(mut self, entries: usize) -> Self {
+        self.config.capacity = Some(entries);
+        self
+    }
+
+    /// Sets the capacity that applies if the cache is new and `capacity` is not called.
+    pub(crate) const fn default_capacity(mut self, entries: usize) -> Self {
+        self.settings.capacity = entries;
+        self
+    }
+
+    /// Makes this the cache of decoded values of a replicated namespace.
+    pub(crate) fn replica(mut self, capacity: Option<usize>, replica: ReplicaConfig) -> Self {
+        (self.config.capacity, self.config.replica) = (capacity, Some(replica));
+        self
+    }
+
+    /// Limits the total weight of all entries to `max`. Unlimited by default.
+    ///
+    /// `weigher` computes an entry's weight from its key and value, in bytes or any other unit. It
+    /// must always return the same weight for the same entry. The total can exceed `max` by one
+    /// entry per concurrently writing thread. The [`capacity`](Self::capacity) still applies.
+    #[doc(alias = "weigher")]
+    pub fn max_weight(
+        mut self,
+        max: u64,
+        weigher: impl Fn(&[u8], &V) -> u32 + Send + Sync + 'static,
+    ) -> Self {
+        self.config.max_weight = Some(max);
+        self.settings.weigher = Some((Arc::new(weigher), max));
+        self
+    }
+
+    /// Sets a listener that is called with the key, value and cause of each removed entry.
+    ///
+    /// The listener runs within a few seconds of the removal, on the `weft-drops` thread (see
+    /// [`Cache`]), so it may block and use caches. It is not called for values that were never
+    /// stored, or for entries that remain when the cache's last handle is dropped.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let (evicted, _to_count) = std::sync::mpsc::sync_channel(100);
+    /// let pages = mesh.cache_builder::<String>("pages").on_removal(move |removal| {
+    ///     if removal.cause == weft::RemovalCause::Evicted {
+    ///         let _ = evicted.try_send(removal.key.to_vec());
+    ///     }
+    /// });
+    /// let pages = pages.build()?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias("eviction_listener", "removal_listener"))]
+    pub fn on_removal(
+        mut self,
+        listener: impl Fn(&Removal<'_, V>) + Send + Sync + 'static,
+    ) -> Self {
+        self.config.on_removal = Some(Any::type_id(&listener));
+        self.settings.listener = Some(Box::new(listener));
+        self
+    }
+
+    /// Sets how long an entry stays valid after it is stored. By default, entries never expire.
+    ///
+    /// An entry may expire up to 27 ms early. It is never returned late, even if the process was
+    /// paused. Time is measured by the system clock, which can run up to 10% slow while a time
+    /// service slews it, and can stall on a starved virtual machine.
+    #[doc(alias = "ttl")]
+    pub fn time_to_live(mut self, ttl: Duration) -> Self {
+        self.config.ttl = Some(ttl);
+        self
+    }
+
+    /// Sets how long an entry stays valid without being read. Unlimited by default.
+    ///
+    /// Reads reset the idle timer, but not the [time to live](Self::time_to_live).
+    #[doc(alias = "tti")]
+    pub fn time_to_idle(mut self, idle: Duration) -> Self {
+        self.config.idle = Some(idle);
+        self
+    }
+
+    /// Multiplies an entry's time to live by `factor` on every hit, up to `max`. Off by default.
+    ///
+    /// Frequently read entries stay cached longer, while the others keep their initial time to
+    /// live. `factor` must be finite and greater than 1.
+    #[doc(alias = "adaptive_ttl")]
+    pub const fn time_to_live_grows(mut self, factor: f32, max: Duration) -> Self {
+        self.config.growth = Some((factor, max));
+        self
+    }
+
+    /// Overrides the cache's settings for the keys that match `keys`.
+    ///
+    /// `keys` is an exact key or a glob pattern, with the syntax of [`Cache::invalidate_pattern`].
+    /// If several policies match, an exact key wins, followed by the pattern with the most literal
+    /// bytes. A cache can have up to 255 policies. [`Cache::set_policies`] replaces them at run
+    /// time.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// use weft::Policy;
+    /// let pages = mesh.cache_builder::<String>("pages").time_to_live(Duration::from_secs(600));
+    /// let pages = pages.policy("/news/*", Policy::new().time_to_live(Duration::from_secs(10)));
+    /// let pages = pages.policy("/draft/*", Policy::new().local()).build()?;
+    /// # Ok(()) }
+    /// ```
+    pub fn policy(mut self, keys: impl AsRef<[u8]>, policy: Policy) -> Self {
+        self.config.policies.push((keys.as_ref().into(), policy));
+        self
+    }
+
+    /// Shortens each time to live by a random fraction of at most `part`. Defaults to 0.
+    ///
+    /// Jitter keeps entries that were stored together from expiring together. `part` must be
+    /// between 0 and 1.
+    pub fn jitter(mut self, part: f32) -> Self {
+        self.config.jitter = Some(part);
+        self
+    }
+
+    /// Limits how stale a returned value can be. Unlimited by default.
+    ///
+    /// A lookup is a hit only if the value was loaded within the last `max`, or if this peer has
+    /// provably applied every invalidation issued more than `max` ago. By default the bound covers
+    /// only reachable peers. It holds during a network partition only with
+    /// [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict).
+    ///
+    /// The bound is in real time. Because a host's clock can be slewed by up to 10%, one ninth of
+    /// `max` is reserved as a safety margin. Each hit costs an extra read of the system clock.
+    ///
+    /// This setting cannot be combined with [`grace`](Self::grace) or
+    /// [`stale_while_revalidate`](Self::stale_while_revalidate).
+    #[doc(alias = "bounded_staleness")]
+    pub const fn max_staleness(mut self, max: Duration) -> Self {
+        self.config.max_staleness = Some(max);
+        self
+    }
+
+    /// Like [`max_staleness`](Self::max_staleness), but uses the `horizon` of other `regions`,
+    /// which is never ahead of the mesh's.
+    #[cfg(feature = "regions")]
+    pub(crate) fn bounded_by(
+        mut self,
+        horizon: Arc<Horizon>,
+        mut regions: Vec<String>,
+        max: Duration,
+    ) -> Self {
+        regions.sort_unstable();
+        regions.dedup();
+        self.config.staleness_regions = Some(regions);
+        Self { horizon: Some(horizon), ..self.max_staleness(max) }
+    }
+
+    /// Sets whether [softly invalidated](crate::Invalidate::soft) values are kept while they are
+    /// reloaded. Defaults to `false`.
+    ///
+    /// [`Cache::get_or_load_stale`] returns such values, marked as stale. When this is `false`, a
+    /// soft invalidation removes the entry like any other.
+    pub const fn stale_while_revalidate(mut self, keeps_stale: bool) -> Self {
+        self.config.keeps_stale = Some(keeps_stale);
+        self
+    }
+
+    /// Sets how long an expired value is kept as a fallback. Off by default.
+    ///
+    /// During the grace period, [`LoadingCache`](crate::LoadingCache) and
+    /// [`Cache::get_or_load_stale`] can return the value, marked as stale, when no fresh one is
+    /// available. [`Cache::get`] never returns it, and an invalidation removes it immediately.
+    #[doc(alias = "stale_if_error")]
+    pub const fn grace(mut self, grace: Duration) -> Self {
+        self.config.grace = Some(grace);
+        self
+    }
+
+    /// Sets whether invalidations carry the full key instead of its 64-bit hash. Defaults to
+    /// `false`.
+    ///
+    /// Enable this if [watchers](crate::Mesh::watch) need to see the keys. A full repair log
+    /// keeps only the hashes of long keys, so a record that arrives by repair may still lack its key.
+    pub const fn full_keys(mut self, full_keys: bool) -> Self {
+        self.config.full_keys = Some(full_keys);
+        self
+    }
+
+    /// A bug on purpose: a lease that is granted again takes along what hung on it before it ended.
+    #[cfg(feature = "planted")]
+    pub(crate) const fn leases_revive(mut self) -> Self {
+        self.settings.leases_revive = true;
+        self
+    }
+
+    /// Another: a pushed value takes the place of newer ones too.
+    #[cfg(feature = "planted")]
+    pub(crate) const fn pushes_blind(mut self) -> Self {
+        self.settings.pushes_blind = true;
+        self
+    }
+
+    /// Makes the cache local to this process.
+    ///
+    /// A local cache publishes nothing and ignores other peers' invalidations for its namespace.
+    /// Because no other peer can change its entries, it supports
+    /// [transactions](Cache::transaction). Entries still expire and can be evicted.
+    ///
+    /// Acknowledgements and consistency tokens cover only published changes, so they say nothing
+    /// about a local cache.
+    pub const fn local(mut self) -> Self {
+        self.is_local = true;
+        self
+    }
+
+    /// Creates the cache, or returns a handle to it if the namespace is already open in this mesh.
+    ///
+    /// An open cache keeps its settings. Those that this builder leaves unset are inherited, and
+    /// those that it sets must match. A [removal listener](Self::on_removal) matches only the same
+    /// closure or function. For [`max_weight`](Self::max_weight), only the limit is compared. In
+    /// both cases the first builder's callback stays in use.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`CacheError`], and creates nothing, if the namespace name or a setting is
+    /// invalid, or if the table cannot be allocated. If the namespace is already open, it also
+    /// fails if the value type or a setting differs; see [`CacheError::SettingMismatch`].
+    pub fn build(self) -> Result<Cache<V>, CacheError> {
+        let Self { mut settings, config, registry, mut publisher, is_local, pushes, .. } = self;
+        let space = Space::new(&self.namespace, config.full_keys == Some(true), is_local)?;
+        let capacity = config.capacity.unwrap_or(settings.capacity);
+        settings.capacity = capacity;
+        (settings.ttl, settings.idle, settings.growth) = (config.ttl, config.idle, config.growth);
+        settings.jitter = config.jitter.unwrap_or(0.0);
+        (settings.keeps_stale, settings.grace) = (config.keeps_stale == Some(true), config.grace);
+        if !(1..=CAPACITY_MAX).contains(&capacity) {
+            return Err(CacheError::Capacity { capacity, max: CAPACITY_MAX });
+        }
+        if !(0.0..=1.0).contains(&settings.jitter) {
+            return Err(CacheError::Jitter { jitter: settings.jitter });
+        }
+        let grows = |(factor, _): &(f32, Duration)| *factor > 1.0 && factor.is_finite();
+        if let Some((factor, _)) = settings.growth.filter(|growth| !grows(growth)) {
+            return Err(CacheError::Growth { factor });
+        }
+        // Before anything is made.
+        Rules::default().set(config.policies.clone(), config.max_staleness.is_some(), |_, _| {})?;
+        let shows_stale = settings.keeps_stale || settings.grace.is_some();
+        if shows_stale && config.max_staleness.is_some() {
+            return Err(CacheError::StaleAndBounded);
+        }
+        let mut horizon = self.horizon.unwrap_or_else(|| Arc::clone(registry.horizon()));
+        if is_local {
+            horizon = Arc::new(Horizon::alone());
+            publisher = publisher.without_queue();
+            settings.has_versions = true;
+        }
+        settings.max_staleness = config.max_staleness.map(|max| {
+            // More than 584 years are no bound.
+            (u64::try_from(unslewed(max).as_nanos()).unwrap_or(u64::MAX), horizon)
+        });
+        settings.restores = !is_local && registry.resumption().is_wanted();
+        let housekeepers = Arc::downgrade(&registry);
+        settings.wake = Some(Arc::new(move || {
+            if let Some(registry) = housekeepers.upgrade() {
+                registry.wake_housekeeper();
+            }
+        }));
+        let own = Arc::clone(&registry);
+        let make = |space| {
+            let effective = config.clone().with_defaults(capacity);
+            let shared = Shared::new(settings, space, own, publisher, pushes, effective)?;
+            shared.set_policies(config.policies.clone()).expect("invariant: they were checked");
+            Ok(shared)
+        };
+        let cache = Cache::new(registry.cache(space, type_name::<V>(), make)?);
+        let shared = &cache.shared;
+        shared.config.check(Reopened(&self.namespace), &config, &shared.rules)?;
+        shared.registered.get_or_init(|| registry.time().now().as_nanos());
+        registry.wake_housekeeper();
+        Ok(cache)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
+    /// Sends written values of up to 60 KiB along with their invalidations (write-update).
+    ///
+    /// A peer that has an older version of the key replaces it with the new value, which saves a
+    /// miss and a load. Use this for values that change often and are read by many peers.
+    /// [`CacheStats::replaced`](crate::CacheStats::replaced) counts the replacements.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # struct Db; impl Db { async fn raise(&self, _: &str) -> Result<(u64, u64), std::io::Error> { Ok((7, 120)) } }
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (mesh, db) = (weft::Mesh::standalone("shop").start().await?, Db);
+    /// use weft::{Raw, Versioned};
+    /// let prices = mesh.cache_builder::<Versioned<u64>>("prices").push(Raw).build()?;
+    /// let write = prices.begin_write("apple").await?;
+    /// let (row_version, price) = db.raise("apple").await?;
+    /// write.insert(Versioned::new(row_version, price)); // Replaces older prices on other peers.
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Requirements
+    ///
+    /// The source's version of a key must always increase, even when the key is deleted and
+    /// recreated. Row versions that restart from zero are not suitable. A value that represents
+    /// "not found" also needs a version higher than all earlier ones.
+    ///
+    /// If you change the value type, also change the codec's [name](Codec::name) or the namespace.
+    /// Enable pushing on all peers of a namespace or on none. A peer that does not push, or whose
+    /// codec has a different name, treats a pushed value as a plain invalidation.
+    ///
+    /// # Guarantees
+    ///
+    /// Pushing never leaves a peer with an older value, whatever order the changes arrive in. The
+    /// effect depends on what the receiving peer has cached:
+    ///
+    /// | Cached entry | Effect |
+    /// | --- | --- |
+    /// | Lower version | Replaced. The new value expires when the old one would have. |
+    /// | Higher version | Kept. |
+    /// | Same version, or an entry with tags | Removed, as by a plain invalidation. |
+    /// | None | Nothing is stored, because the key may have been deleted since. |
+    ///
+    /// The old value is removed before the new one is decoded, so a second change that arrives
+    /// during decoding leaves the key uncached.
+    ///
+    /// Group writes, writes with [options](crate::EntryOptions) and writes with
+    /// [`cascade`](crate::Write::cascade) are sent as plain invalidations.
+    #[doc(alias = "write_update")]
+    pub fn push(mut self, codec: impl Codec<V>) -> Self {
+        self.settings.version_of = Some(|value| value.version);
+        self.settings.is_foreign = is_foreign::<V>();
+        self.config.push = Some(codec.name().to_owned());
+        self.pushes = Some(Pushes::new(codec));
+        self
+    }
+}
+
+impl<V> fmt::Debug for CacheBuilder<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CacheBuilder")
+            .field("namespace", &self.namespace)
+            .field("config", &self.config)
+            .field("is_local", &self.is_local)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,129 @@
+//! Comparison of settings when a namespace is opened again.
+//!
+//! All handles of a namespace share one cache, so a later builder cannot change its settings. A
+//! setting that the builder leaves unset is inherited. One that it sets must match.
+
+use std::any::TypeId;
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::types::{CacheError, Named, Rules};
+
+/// The comparable settings of a cache. `None` means unset.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Config {
+    pub(super) capacity: Option<usize>,
+    pub(super) max_weight: Option<u64>,
+    /// The listener's type. Closures cannot be compared, but each has its own type.
+    pub(super) on_removal: Option<TypeId>,
+    pub(super) ttl: Option<Duration>,
+    pub(super) idle: Option<Duration>,
+    pub(super) growth: Option<(f32, Duration)>,
+    pub(super) jitter: Option<f32>,
+    pub(crate) max_staleness: Option<Duration>,
+    /// The other regions that the staleness bound covers, sorted.
+    pub(super) staleness_regions: Option<Vec<String>>,
+    pub(super) keeps_stale: Option<bool>,
+    pub(super) grace: Option<Duration>,
+    pub(super) full_keys: Option<bool>,
+    /// The name of the codec for pushed values.
+    pub(super) push: Option<String>,
+    pub(super) policies: Named,
+    /// Set if the cache holds the decoded values of a replicated namespace.
+    pub(super) replica: Option<ReplicaConfig>,
+}
+
+/// The comparable settings of a replicated namespace. `None` means unset.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplicaConfig {
+    pub(crate) history: Option<(usize, usize)>,
+    pub(crate) restore: Option<PathBuf>,
+}
+
+impl Config {
+    /// Fills in the settings that have a default value, so that requesting the default matches.
+    pub(super) fn with_defaults(mut self, capacity: usize) -> Self {
+        self.capacity.get_or_insert(capacity);
+        self.jitter.get_or_insert(0.0);
+        self.keeps_stale.get_or_insert(false);
+        self.full_keys.get_or_insert(false);
+        self
+    }
+
+    /// Checks that an open cache, which has this configuration, has every `requested` setting.
+    ///
+    /// A policy may match either the initial policies or the `current` ones, so that code which
+    /// opens a cache repeatedly keeps working after `set_policies`.
+    pub(super) fn check(
+        &self,
+        open: Reopened<'_>,
+        requested: &Self,
+        current: &Rules,
+    ) -> Result<(), CacheError> {
+        open.check("replicated", Some(self.replica.is_some()), Some(requested.replica.is_some()))?;
+        if let Some((existing, requested)) = self.replica.as_ref().zip(requested.replica.as_ref()) {
+            open.check("history", existing.history, requested.history)?;
+            open.check("restore", existing.restore.as_ref(), requested.restore.as_ref())?;
+        }
+        let capacity = if self.replica.is_some() { "ready_values" } else { "capacity" };
+        open.check(capacity, self.capacity, requested.capacity)?;
+        open.check("max_weight", self.max_weight, requested.max_weight)?;
+        open.check("time_to_live", self.ttl, requested.ttl)?;
+        open.check("time_to_idle", self.idle, requested.idle)?;
+        open.check("time_to_live_grows", self.growth, requested.growth)?;
+        open.check("jitter", self.jitter, requested.jitter)?;
+        open.check("max_staleness", self.max_staleness, requested.max_staleness)?;
+        let regions = (self.staleness_regions.as_ref(), requested.staleness_regions.as_ref());
+        open.check("max_staleness_across", regions.0, regions.1)?;
+        open.check("stale_while_revalidate", self.keeps_stale, requested.keeps_stale)?;
+        open.check("grace", self.grace, requested.grace)?;
+        open.check("full_keys", self.full_keys, requested.full_keys)?;
+        open.check("push", self.push.as_ref(), requested.push.as_ref())?;
+        if requested.on_removal.is_some() && requested.on_removal != self.on_removal {
+            let existing = self.on_removal.map(|_| "another listener".to_owned());
+            return Err(open.mismatch("on_removal", existing, "this listener".to_owned()));
+        }
+        for rule @ (pattern, policy) in &requested.policies {
+            let existing = current.with_pattern(pattern);
+            if existing != Some(*policy) && !self.policies.contains(rule) {
+                let existing = existing.map(|_| "another policy".to_owned());
+                let requested = format!("this one for {:?}", String::from_utf8_lossy(pattern));
+                return Err(open.mismatch("policy", existing, requested));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The name of a namespace that is being opened again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reopened<'a>(pub(crate) &'a str);
+
+impl Reopened<'_> {
+    /// Fails if a value was `requested` for `setting` and differs from the `existing` one.
+    pub(crate) fn check<T: PartialEq + Debug>(
+        self,
+        setting: &'static str,
+        existing: Option<T>,
+        requested: Option<T>,
+    ) -> Result<(), CacheError> {
+        match requested {
+            Some(requested) if existing.as_ref() != Some(&requested) => {
+                let existing = existing.map(|value| format!("{value:?}"));
+                Err(self.mismatch(setting, existing, format!("{requested:?}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn mismatch(
+        self,
+        setting: &'static str,
+        existing: Option<String>,
+        requested: String,
+    ) -> CacheError {
+        let existing = existing.unwrap_or_else(|| "unset".to_owned());
+        CacheError::SettingMismatch { namespace: self.0.to_owned(), setting, existing, requested }
+    }
+}

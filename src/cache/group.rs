@@ -1,0 +1,266 @@
+//! Group writes: atomic writes of several keys that one source transaction changes.
+//!
+//! A group stores all of its values locally or invalidates all of its keys, then publishes one
+//! record that other peers apply atomically. Each key is fenced as in a single
+//! [`write`](super::write). If any key was overtaken, no value is stored.
+
+use std::fmt;
+use std::sync::Arc;
+
+use weft_proto::id::KeyHash;
+use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
+use weft_proto::wire::note::Note;
+
+use super::handle::Cache;
+use super::write::Written;
+use crate::publish::{Call, EntryOptions, Outgoing, Place, Portion, Publishing, Room};
+use crate::registry::OwnChange;
+use crate::trace;
+use crate::types::{PublishError, check_key};
+use weft_cache::{Change, EntryMeta, Held, Ticket};
+
+/// A key of a group with its hash.
+pub(crate) type GroupKey = (KeyHash, Box<[u8]>);
+
+/// Refuses what can't be a group.
+pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
+    if !(1..=GROUP_KEYS_MAX).contains(&keys.len()) {
+        return Err(PublishError::GroupKeys { keys: keys.len(), max: GROUP_KEYS_MAX });
+    }
+    keys.iter().try_for_each(|(_, key)| check_key(key))?;
+    let len = keys.iter().map(|(_, key)| key.len()).sum();
+    if len > GROUP_BYTES_MAX {
+        return Err(PublishError::GroupBytes { len, max: GROUP_BYTES_MAX });
+    }
+    let mut hashes: Vec<u64> = keys.iter().map(|(hash, _)| hash.0).collect();
+    hashes.sort_unstable();
+    if hashes.windows(2).any(|pair| pair[0] == pair[1]) {
+        return Err(PublishError::KeyTwice);
+    }
+    Ok(())
+}
+
+/// A request to begin a group write, returned by [`Cache::begin_write_all`].
+///
+/// Complete it with `.await`, [`try_now`](Self::try_now) or [`blocking`](Self::blocking), like a
+/// [`BeginWrite`](crate::BeginWrite).
+///
+/// # Errors
+///
+/// Fails like a `BeginWrite`, and also with [`PublishError::GroupKeys`],
+/// [`PublishError::GroupBytes`] or [`PublishError::KeyTwice`]. No write has begun in that case.
+#[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
+pub struct BeginGroupWrite<'a, V: Clone + Send + Sync + 'static, K> {
+    cache: &'a Cache<V>,
+    keys: Vec<K>,
+}
+
+impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K> {
+    /// Begins the write without waiting.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PublishError::Backpressure`] if the publish queue cannot take all keys. See
+    /// [`BeginGroupWrite`] for the other errors.
+    pub fn try_now(mut self) -> Result<GroupWrite<V>, PublishError> {
+        self.attempt(Portion::Whole)
+    }
+
+    /// Begins the write, blocking the thread while the publish queue is full.
+    ///
+    /// Do not call this from async code: it stalls every task on the thread.
+    ///
+    /// # Errors
+    ///
+    /// See [`BeginGroupWrite`].
+    pub fn blocking(self) -> Result<GroupWrite<V>, PublishError> {
+        self.block()
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<'_, V, K> {
+    type Done = GroupWrite<V>;
+
+    fn attempt(&mut self, _portion: Portion) -> Result<GroupWrite<V>, PublishError> {
+        let shared = &self.cache.shared;
+        let keys = self.keys.iter().map(AsRef::as_ref);
+        let keys: Vec<GroupKey> = keys.map(|key| (shared.hash(key), key.into())).collect();
+        check_group(&keys)?;
+        if !shared.store.is_here() {
+            return Err(PublishError::Closed);
+        }
+        let place = shared.publisher.try_begin(keys.len())?;
+        let (cache, ticket) = (self.cache.clone(), shared.store.begin_fill());
+        Ok(GroupWrite { cache, keys, ticket, place, open: true, note: trace::note() })
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.cache.shared.publisher.room()
+    }
+}
+
+impl<'a, V, K> IntoFuture for BeginGroupWrite<'a, V, K>
+where
+    V: Clone + Send + Sync + 'static,
+    K: AsRef<[u8]>,
+{
+    type Output = Result<GroupWrite<V>, PublishError>;
+    type IntoFuture = Publishing<Self>;
+
+    fn into_future(self) -> Publishing<Self> {
+        Publishing::new(self)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginGroupWrite<'_, V, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BeginGroupWrite").field("keys", &self.keys.len()).finish_non_exhaustive()
+    }
+}
+
+/// An in-flight write of several keys that the source changes in one transaction.
+///
+/// After the transaction commits, call [`insert`](Self::insert) with the new values. Dropping the
+/// write invalidates all of its keys on all peers. Call [`cancel`](Self::cancel) if the source
+/// certainly did not change. None of these waits or returns an error.
+#[must_use = "dropping a write invalidates its keys; call `insert` or `cancel`"]
+pub struct GroupWrite<V: Clone + Send + Sync + 'static> {
+    cache: Cache<V>,
+    keys: Vec<GroupKey>,
+    ticket: Ticket,
+    /// `None` in a mesh of one, and for a cache that is local.
+    place: Option<Place>,
+    /// Whether it is to be ended yet.
+    open: bool,
+    note: Option<Arc<Note>>,
+}
+
+impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
+    /// Stores the source's new values atomically, and invalidates all keys on other peers.
+    ///
+    /// Pass the values in the same order as the keys. `None`, or a missing trailing value, removes
+    /// that key. If any key was [overtaken](Written::Overtaken), nothing is stored and all keys are
+    /// removed. Other peers remove the keys atomically.
+    pub fn insert(self, values: impl IntoIterator<Item = Option<V>>) -> Written {
+        self.insert_with_options(values, &EntryOptions::new())
+    }
+
+    /// Like [`insert`](Self::insert), with a time to live, tags or leases for all values.
+    pub fn insert_with_options(
+        mut self,
+        values: impl IntoIterator<Item = Option<V>>,
+        options: &EntryOptions,
+    ) -> Written {
+        let changing = OwnChange::begin(&self.cache.shared);
+        let Self { cache, keys, ticket, .. } = &self;
+        let store = &cache.shared.store;
+        let mut values = values.into_iter();
+        let next = |_: &GroupKey| values.next().flatten().map(|value| store.hold(value));
+        let held: Vec<Option<Held<V>>> = keys.iter().map(next).collect();
+        if cache.shared.rejects_values() {
+            self.remove();
+            let published = self.publish();
+            drop(changing);
+            // The values are the last to go.
+            drop(self);
+            return if published { Written::Clogged } else { Written::Unpublished };
+        }
+        let changes = keys.iter().zip(held).map(|((hash, key), value)| {
+            let value = value.map(Held::into_value);
+            Change { hash: *hash, key, value }
+        });
+        let store_all = |meta: EntryMeta<'_>| store.write_all(*ticket, changes.collect(), meta);
+        let lease = |name: &[u8]| store.lease_tag(name, *ticket);
+        let written = Written::from(options.hashed(&cache.shared.publisher, lease, store_all));
+        if self.publish() { written } else { Written::Unpublished }
+    }
+
+    /// Ends the write without invalidating anything.
+    ///
+    /// Call this only if the source has not changed and will not. If in doubt, drop the write.
+    pub fn cancel(mut self) {
+        self.open = false;
+    }
+
+    fn remove(&self) {
+        let hashes: Vec<u64> = self.keys.iter().map(|(hash, _)| hash.0).collect();
+        self.cache.shared.store.remove_all(&hashes);
+    }
+
+    /// Tells the other peers, after the change was applied here. If nobody hears of it, all keys are
+    /// removed, since nobody would tell of changes to come either.
+    fn publish(&mut self) -> bool {
+        self.open = false;
+        let Some(place) = self.place.take() else { return true };
+        let record = self.cache.shared.space.group_record(&self.keys);
+        let keys = self.keys.iter().map(|(_, key)| &key[..]);
+        let note =
+            self.cache.registry().scopes.for_keys(self.cache.namespace(), keys, self.note.take());
+        let published = place.push(Outgoing { note, ..record });
+        if !published {
+            self.remove();
+        }
+        published
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Drop for GroupWrite<V> {
+    fn drop(&mut self) {
+        if self.open {
+            let _changing = OwnChange::begin(&self.cache.shared);
+            self.remove();
+            self.publish();
+        }
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> fmt::Debug for GroupWrite<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupWrite").field("keys", &self.keys.len()).finish_non_exhaustive()
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Begins an atomic write of several keys that one source transaction changes.
+    ///
+    /// Call this before the transaction, and finish the [`GroupWrite`] after it commits. A group
+    /// has 1 to 256 distinct keys, of at most 60 KiB in total.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # struct Db; impl Db { async fn transfer(&self, _: [&str; 2], _: u32) -> Result<[u32; 2], std::io::Error> { Ok([90, 110]) } }
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (mesh, db) = (weft::Mesh::standalone("bank").start().await?, Db);
+    /// let accounts = mesh.cache::<u32>("accounts")?;
+    /// let write = accounts.begin_write_all(["ann", "bob"]).await?;
+    /// let balances = db.transfer(["ann", "bob"], 10).await?;
+    /// write.insert(balances.map(Some));
+    /// assert_eq!(accounts.get_many(["ann", "bob"]), [Some(90), Some(110)]);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Guarantees
+    ///
+    /// In addition to the guarantees of [`begin_write`](Self::begin_write):
+    ///
+    /// - [`get_many`](Self::get_many) never mixes the group's new values with the old values that
+    ///   they replaced. On other peers it never sees the group partially invalidated.
+    /// - Once a single-key lookup has returned one of the new values, later lookups return none of
+    ///   the old ones.
+    ///
+    /// # Limitations
+    ///
+    /// A group is not isolated from other writers. A concurrent write of one key either turns all
+    /// keys into misses or replaces only that key.
+    ///
+    /// Loads ignore groups. A peer that loads one key after the source has changed has that new
+    /// value next to old ones until the group finishes or its invalidation arrives. Store values
+    /// that must always be seen together under one key.
+    pub fn begin_write_all<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> BeginGroupWrite<'_, V, K> {
+        BeginGroupWrite { cache: self, keys: keys.into_iter().collect() }
+    }
+}

@@ -1,0 +1,604 @@
+//! The [`Cache`] handle: lookups, and the entry points for invalidations.
+//!
+//! The mesh's event loop applies other peers' invalidations through [`AnyCache`]. Publishing is
+//! implemented in `invalidate` and `write`.
+
+use std::any::type_name;
+use std::fmt;
+use std::mem;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::mpsc::Sender;
+use tokio::sync::mpsc::error::TrySendError;
+use weft_proto::id::{KeyHash, Namespace};
+use weft_proto::wire::push::PushRecord;
+
+use super::config::Config;
+use super::push::Pushes;
+use super::reservation::{Reservation, Reservations};
+use crate::loading::OpenLoader;
+use crate::ops::{Invalidate, Lease, Named, Target};
+use crate::publish::{Membership, Publisher};
+use crate::registry::{AnyCache, Invalidation, Registry, Space};
+use crate::rpc::{Question, YOURSELF};
+use crate::types::{Rules, check_key};
+use weft_cache::flight::Flights;
+use weft_cache::sync::drop_later;
+use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
+
+/// A concurrent in-memory cache that stays coherent with the caches of the same name on other
+/// peers.
+///
+/// Each peer caches its own copies of values from a *source*, such as a database. When one peer
+/// writes or invalidates a key, the others remove their copies and reload on the next miss. Values
+/// are not sent between peers unless you enable it, for example with
+/// [`CacheBuilder::push`](crate::CacheBuilder::push).
+///
+/// The name of a cache is its *namespace*. Create a cache with
+/// [`Mesh::cache`](crate::Mesh::cache), or with [`Mesh::cache_builder`](crate::Mesh::cache_builder)
+/// to set its capacity and expiry. Keys are byte strings of at most 64 KiB.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// async fn load_user(id: &str) -> std::io::Result<String> {
+///     Ok(format!("user {id}")) // Query the database here.
+/// }
+///
+/// #[tokio::main(flavor = "current_thread")]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     // A standalone mesh has no network. Use `Mesh::builder` to join other peers.
+///     let mesh = weft::Mesh::standalone("shop").start().await?;
+///     let users = mesh
+///         .cache_builder::<String>("users")
+///         .capacity(10_000)
+///         .time_to_live(Duration::from_secs(300))
+///         .build()?;
+///
+///     // Read through the cache. Concurrent misses of one key share one load.
+///     let id = "42".to_owned();
+///     let user = users.get_or_load("42", async move || load_user(&id).await).await?;
+///     assert_eq!(users.get("42"), Some(user));
+///
+///     // Begin a write, update the database, then store the new value.
+///     let write = users.begin_write("42").await?;
+///     // ... update the database ...
+///     write.insert("Ann".to_owned());
+///     assert_eq!(users.get("42").as_deref(), Some("Ann"));
+///
+///     // Or remove the key, here immediately and on other peers asynchronously.
+///     users.invalidate("42").await?;
+///     assert_eq!(users.get("42"), None);
+///
+///     mesh.leave().await;
+///     Ok(())
+/// }
+/// ```
+///
+/// # Choosing a method
+///
+/// | Task | Methods |
+/// | --- | --- |
+/// | Read cached values | [`get`](Self::get), [`with`](Self::with), [`get_many`](Self::get_many), [`scan`](Self::scan) |
+/// | Load on a miss | [`get_or_load`](Self::get_or_load), [`get_or_load_with`](Self::get_or_load_with), [`get_or_load_stale`](Self::get_or_load_stale) |
+/// | Store a value read from the source | [`reserve`](Self::reserve), [`reserve_any`](Self::reserve_any) |
+/// | Change the source and the cache | [`write_through`](Self::write_through), [`begin_write`](Self::begin_write), [`begin_write_all`](Self::begin_write_all) |
+/// | Remove entries on all peers | [`invalidate`](Self::invalidate), [`invalidate_tag`](Self::invalidate_tag), [`invalidate_prefix`](Self::invalidate_prefix), [`invalidate_all`](Self::invalidate_all) |
+/// | Read your writes on another peer | [`get_at_least`](Self::get_at_least) |
+/// | Keep entries across a restart | [`save_to`](Self::save_to), [`restore_from`](Self::restore_from) |
+///
+/// There is no plain `insert`. To reject a stale value, the cache must know when you started to
+/// read or change the source, so every store begins with a load, a reservation or a write.
+///
+/// The guides `docs/guide/caching.md` and `docs/guide/invalidation.md` cover these tasks.
+///
+/// # Consistency
+///
+/// Caches are eventually consistent: another peer can return the old value until the invalidation
+/// reaches it. A load that overlaps an invalidation of its key is not stored. For stronger
+/// guarantees, see [`Invalidate::acked`], [`ConsistencyToken`](crate::ConsistencyToken) and
+/// [`CacheBuilder::max_staleness`](crate::CacheBuilder::max_staleness).
+///
+/// A cache keeps its peer in the mesh, even after the [`Mesh`](crate::Mesh) has been dropped. Once
+/// the peer has [left](crate::Mesh::leave) or its event loop has failed, no invalidations arrive.
+/// The cache then discards its entries and stores nothing more, so every read goes to the source.
+///
+/// # Sharing a cache
+///
+/// Cloning a `Cache` is cheap. All handles for one namespace of a mesh share the same entries,
+/// which are freed when the last handle is dropped.
+///
+/// A hit takes no lock. [`get`](Self::get) clones the value, so wrap large values in an `Arc`, or
+/// borrow them with [`with`](Self::with).
+///
+/// # Dropping values
+///
+/// Removed and rejected values are dropped soon afterwards on a dedicated background thread,
+/// `weft-drops`. A value's `Drop` implementation may therefore block, take locks, panic or use
+/// caches. Values still queued when the process exits are never dropped. Plain memory (`String`,
+/// `Vec<u8>`, and these or slices inside a `Box` or `Arc`) is freed by the writing thread instead.
+///
+/// If the drop backlog exceeds both 65,536 values and the cache's capacity, the cache temporarily
+/// stops storing values. A cache with a maximum weight also stops if more than 4,096 queued values
+/// weigh too much in total. The calling thread then drops the rejected value at the end of the
+/// call, and a write only invalidates.
+///
+/// # Forking
+///
+/// In a forked child process, the cache serves its existing entries until they expire. It receives
+/// no invalidations and therefore stores nothing new: every miss runs the loader, and writes fail
+/// with [`PublishError::Closed`](crate::PublishError::Closed). An invalidation in the child may
+/// also remove unrelated entries. A child that needs to cache values must start its own mesh.
+pub struct Cache<V: Clone + Send + Sync + 'static> {
+    pub(crate) shared: Arc<Shared<V>>,
+}
+
+/// What the handles of one cache share.
+pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
+    pub(crate) store: Store<V>,
+    /// How many [`Cache`]s there are. Others may share this for a moment: the loop, the housekeeper.
+    handles: AtomicUsize,
+    /// Released with the last handle, so that an abandoned load does not keep the peer in the mesh.
+    membership: Mutex<Option<Membership>>,
+    /// The settings that the cache was created with.
+    pub(crate) config: Config,
+    /// The state shared by the namespace's loading caches, while there are any.
+    pub(crate) loader: Mutex<Weak<OpenLoader<V>>>,
+    pub(crate) flights: Flights<V>,
+    pub(crate) space: Space,
+    registry: Arc<Registry>,
+    pub(super) publisher: Publisher,
+    /// Where values travel with their changes.
+    pub(super) pushes: Option<Pushes<V>>,
+    /// Shared with the store.
+    pub(crate) rules: Arc<Rules>,
+    /// When it was surely in the registry, in nanoseconds since the system's boot.
+    pub(super) registered: OnceLock<u64>,
+    /// Whether other peers are asked for what is missing, and changes that are applied here and not queued yet, where they are.
+    pub(crate) loads_once: AtomicBool,
+    pub(crate) changing: AtomicUsize,
+    /// When it last dropped what other peers may have kept, in nanoseconds since the system's boot; 0 if it never did.
+    pub(crate) dropped_alone: AtomicU64,
+    /// Where questions of other peers are answered.
+    pub(crate) questions: ArcSwapOption<Sender<Question>>,
+    /// What else is to be shown with its own.
+    figures: ArcSwapOption<Figures>,
+}
+
+/// A custom metric, as `(name, value, description)`. See [`Cache::show_figures`].
+///
+/// The name starts with `weft_`. A name that ends in `_total` is a counter, whose value must never
+/// decrease.
+#[doc(alias = "metric")]
+pub type Figure = (&'static str, u64, &'static str);
+
+type Figures = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// For a handle that is counted already.
+    pub(crate) fn new(shared: Arc<Shared<V>>) -> Self {
+        Self { shared }
+    }
+
+    /// Returns a clone of the cached value for `key`, or `None` on a miss.
+    ///
+    /// This method never waits and never contacts another peer.
+    #[inline]
+    #[must_use]
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<V> {
+        self.with(key, |entry| entry.value().clone())
+    }
+
+    /// Calls `read` with the cached entry for `key` and returns its result, or `None` on a miss.
+    ///
+    /// The value is borrowed, not cloned, and the lookup never waits. `read` may use this cache and
+    /// others. Keep it short and do not block in it: while it runs, no cache in the process can
+    /// reclaim memory.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let pages = mesh.cache::<String>("pages")?;
+    /// pages.reserve("/").fill("<h1>Hello</h1>".to_owned());
+    /// assert_eq!(pages.with("/", |page| page.value().len()), Some(14));
+    /// # Ok(()) }
+    /// ```
+    #[inline]
+    pub fn with<R>(
+        &self,
+        key: impl AsRef<[u8]>,
+        read: impl FnOnce(Entry<'_, V>) -> R,
+    ) -> Option<R> {
+        let key = key.as_ref();
+        check_key(key).ok()?;
+        self.shared.store.with(self.shared.hash(key), key, read)
+    }
+
+    /// Returns the cached values for `keys`, in order, with `None` for each miss.
+    ///
+    /// The result reflects either all or none of a [group write](Self::begin_write_all) or a
+    /// [transaction](Self::transaction). It is not a snapshot with respect to single-key loads and
+    /// writes: each key is read at a slightly different time.
+    ///
+    /// This costs one lookup per key. It takes locks only if it repeatedly races with group writes.
+    #[doc(alias = "mget")]
+    #[must_use]
+    pub fn get_many<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Vec<Option<V>> {
+        let keys: Vec<K> = keys.into_iter().collect();
+        let hashed = keys.iter().map(AsRef::as_ref).map(|key| (self.shared.hash(key), key));
+        let hashed: Vec<(KeyHash, &[u8])> = hashed.collect();
+        self.shared.store.with_all(&hashed, |entry| entry.value().clone())
+    }
+
+    /// Removes `key` from this cache and from the caches of all other peers.
+    ///
+    /// Call this after changing the source. Loads and writes of the key that are in flight, on any
+    /// peer, do not store their values. To cache the new value immediately, use
+    /// [`begin_write`](Self::begin_write) instead.
+    ///
+    /// Await the returned builder to learn whether the invalidation was queued. See [`Invalidate`]
+    /// for options, errors and ways to wait for other peers.
+    #[doc(alias("remove", "delete", "evict"))]
+    pub fn invalidate<K: AsRef<[u8]>>(&self, key: K) -> Invalidate<'_, K> {
+        Invalidate::key(self.target(), key)
+    }
+
+    /// Removes several keys on all peers. See [`invalidate`](Self::invalidate).
+    pub fn invalidate_keys<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Invalidate<'_, K> {
+        Invalidate::keys(self.target(), keys.into_iter().collect())
+    }
+
+    /// Removes every entry of this namespace on all peers. See [`invalidate`](Self::invalidate).
+    #[doc(alias("clear", "flush"))]
+    pub fn invalidate_all(&self) -> Invalidate<'_> {
+        Invalidate::all(self.target())
+    }
+
+    /// Removes every entry that has `tag`, on all peers.
+    ///
+    /// A tag is 1 to 256 bytes long and is attached with
+    /// [`EntryOptions::tag`](crate::EntryOptions::tag). In-flight loads whose result has the tag
+    /// are not stored. The cost does not depend on the number of matching entries: they become
+    /// misses immediately, and a background sweep reclaims their memory.
+    ///
+    /// See also [`invalidate`](Self::invalidate).
+    pub fn invalidate_tag<K: AsRef<[u8]>>(&self, tag: K) -> Invalidate<'_, K> {
+        Invalidate::tag(self.target(), tag)
+    }
+
+    /// Removes every entry whose key starts with `prefix`, on all peers.
+    ///
+    /// As with [`invalidate_tag`](Self::invalidate_tag), the cost does not depend on the number of
+    /// matching entries. See also [`invalidate`](Self::invalidate).
+    pub fn invalidate_prefix<K: AsRef<[u8]>>(&self, prefix: K) -> Invalidate<'_, K> {
+        Invalidate::prefix(self.target(), prefix)
+    }
+
+    /// Removes every entry whose key matches the glob `pattern`, on all peers.
+    ///
+    /// `*` matches zero or more bytes, `?` matches one byte, and a backslash escapes the next byte.
+    /// The pattern must start with a literal byte and be at most 256 bytes long.
+    ///
+    /// Lookups check each pending pattern until a background sweep has removed its entries. If more
+    /// than 64 patterns are pending, the excess ones are widened to their literal prefix, which can
+    /// remove entries that do not match. See also [`invalidate`](Self::invalidate).
+    #[doc(alias = "glob")]
+    pub fn invalidate_pattern<K: AsRef<[u8]>>(&self, pattern: K) -> Invalidate<'_, K> {
+        Invalidate::pattern(self.target(), pattern)
+    }
+
+    /// Returns a handle to the [`Lease`] called `name`, which must be 1 to 256 bytes long.
+    ///
+    /// Entries attached to the lease with [`EntryOptions::lease`](crate::EntryOptions::lease) are
+    /// removed on all peers when it expires or is revoked. This call does not grant the lease.
+    pub fn lease(&self, name: impl AsRef<[u8]>) -> Lease<'_> {
+        Lease::new(self.target(), name.as_ref())
+    }
+
+    /// Starts a manual load of `key`.
+    ///
+    /// Call this before reading the source, then pass the value to [`Reservation::fill`]. The value
+    /// is rejected if the key was invalidated in between.
+    pub fn reserve(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
+        Reservation::new(&self.shared, key.as_ref())
+    }
+
+    /// Starts a manual load of keys that are not known in advance, such as the rows of a query.
+    ///
+    /// Call this before reading the source. See [`Reservations`] for an example.
+    pub fn reserve_any(&self) -> Reservations<V> {
+        Reservations::new(&self.shared)
+    }
+
+    /// Returns the number of entries that currently occupy memory.
+    ///
+    /// The count includes dead entries until a background sweep removes them. That takes
+    /// milliseconds after an invalidation by tag, by prefix or of the whole cache, and seconds
+    /// after expiry.
+    #[doc(alias = "entry_count")]
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.shared.store.len()
+    }
+
+    /// Returns `true` if no entries occupy memory. See [`len`](Self::len).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.shared.store.is_empty()
+    }
+
+    /// Returns the cache's statistics, such as its size and its hit and miss counts.
+    #[must_use]
+    pub fn stats(&self) -> CacheStats {
+        self.shared.store.stats()
+    }
+
+    /// Registers a callback that reports custom metrics for this cache.
+    ///
+    /// The metrics appear with the cache's own in [`Mesh::metrics`](crate::Mesh::metrics). This is
+    /// meant for libraries that build on a cache. Each call replaces the previous callback.
+    #[doc(alias = "register_metrics")]
+    pub fn show_figures(&self, figures: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {
+        self.shared.figures.store(Some(Arc::new(Box::new(figures))));
+    }
+
+    /// Returns the name of the cache's namespace.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.shared.space.name.as_str()
+    }
+
+    /// Returns a number that is equal for all live handles of one cache, and only for those.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn instance_id(&self) -> usize {
+        Arc::as_ptr(&self.shared).addr()
+    }
+
+    pub(crate) fn name(&self) -> &Namespace {
+        &self.shared.space.name
+    }
+
+    fn target(&self) -> Target<'_> {
+        let Shared { publisher, registry, space, .. } = &*self.shared;
+        Target { publisher, registry, space: Named::Cache(&*self.shared, space) }
+    }
+
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.shared.registry
+    }
+
+    #[cfg(test)]
+    pub(crate) fn flights(&self) -> usize {
+        self.shared.flights.count()
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Clone for Cache<V> {
+    fn clone(&self) -> Self {
+        self.shared.handles.fetch_add(1, Relaxed);
+        Self::new(Arc::clone(&self.shared))
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Drop for Cache<V> {
+    fn drop(&mut self) {
+        self.shared.leave();
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> fmt::Debug for Cache<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cache")
+            .field("namespace", &self.shared.space.name)
+            .field("stats", &self.stats())
+            .finish_non_exhaustive()
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    pub(super) fn new(
+        settings: Settings<V>,
+        space: Space,
+        registry: Arc<Registry>,
+        mut publisher: Publisher,
+        pushes: Option<Pushes<V>>,
+        config: Config,
+    ) -> Result<Self, NoMemory> {
+        let rules = Arc::<Rules>::default();
+        let of = Arc::clone(&rules);
+        let policy_of = Some(Arc::new(move |key: &[u8]| of.key_policy(key)) as _);
+        let store = Store::new(Settings { policy_of, ..settings })?;
+        let (handles, flights) = (AtomicUsize::new(1), Flights::default());
+        let (registered, figures) = (OnceLock::new(), ArcSwapOption::empty());
+        let questions = ArcSwapOption::empty();
+        Ok(Self {
+            store,
+            handles,
+            membership: Mutex::new(publisher.take_membership()),
+            config,
+            loader: Mutex::default(),
+            flights,
+            space,
+            registry,
+            publisher,
+            pushes,
+            rules,
+            registered,
+            loads_once: AtomicBool::new(false),
+            changing: AtomicUsize::new(0),
+            dropped_alone: AtomicU64::new(0),
+            questions,
+            figures,
+        })
+    }
+
+    /// A handle is dropped.
+    pub(super) fn leave(self: &Arc<Self>) {
+        self.drop_handle();
+        if !self.store.is_here() {
+            // In a fork its parts may be half changed: none of it is ever dropped.
+            mem::forget(Arc::clone(self));
+        }
+    }
+
+    /// Returns `true` if the cache depends on invalidations that no longer arrive.
+    ///
+    /// Check this after taking a fence ticket and before storing a value. See [`Registry::stop`].
+    pub(super) fn is_stopped(&self) -> bool {
+        !self.space.is_local && self.registry.is_stopped()
+    }
+
+    /// Returns `true` if no value may be stored now.
+    pub(super) fn rejects_values(&self) -> bool {
+        self.is_stopped() || self.store.is_clogged()
+    }
+
+    #[inline]
+    pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
+        self.publisher.hash(key)
+    }
+
+    pub(crate) const fn registry(&self) -> &Arc<Registry> {
+        &self.registry
+    }
+
+    pub(super) fn tag(&self, tag: &[u8]) -> u32 {
+        self.publisher.tag(tag)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
+    #[inline]
+    fn prefetch(&self, hash: KeyHash) {
+        self.store.prefetch(hash);
+    }
+
+    #[inline]
+    fn apply(&self, invalidation: Invalidation<'_>) {
+        match invalidation {
+            Invalidation::Keys(hashes) => self.store.apply(hashes),
+            Invalidation::Group(hashes) => self.store.remove_all(hashes),
+            Invalidation::Tag(tag) => self.store.remove_tag(self.tag(tag)),
+            Invalidation::Cascade(hash) => {
+                self.store.cascade(hash, self.publisher.dependents(hash));
+            }
+            Invalidation::Lease(name) => self.store.end_lease(name),
+            Invalidation::Prefix(prefix) => self.store.remove_prefix(prefix),
+            Invalidation::Pattern(pattern) => self.store.remove_pattern(pattern),
+            Invalidation::Shards(shards) => self.store.flush(shards),
+        }
+    }
+
+    fn soften(&self, invalidation: Invalidation<'_>) {
+        match invalidation {
+            Invalidation::Keys(hashes) | Invalidation::Group(hashes) => self.store.soften(hashes),
+            Invalidation::Tag(tag) => self.store.soften_tag(self.tag(tag)),
+            Invalidation::Cascade(hash) => {
+                self.store.soften_cascade(hash, self.publisher.dependents(hash));
+            }
+            Invalidation::Prefix(prefix) => self.store.soften_prefix(prefix),
+            Invalidation::Pattern(pattern) => self.store.soften_pattern(pattern),
+            // Its end is never soft.
+            Invalidation::Lease(name) => self.store.end_lease(name),
+            // Softly by their hashes nothing is invalidated but all.
+            Invalidation::Shards(_) => self.store.soften_all(),
+        }
+    }
+
+    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>) {
+        self.take_push(hash, push);
+    }
+
+    fn begin_change(&self) -> bool {
+        let counts = self.loads_once.load(Relaxed);
+        if counts {
+            self.changing.fetch_add(1, SeqCst); // partner: the load in `Others::ask`
+        }
+        counts
+    }
+
+    fn end_change(&self) {
+        self.changing.fetch_sub(1, SeqCst);
+    }
+
+    fn drops_alone(&self) {
+        self.dropped_alone.fetch_max(self.registry.time().now().as_nanos(), Relaxed);
+    }
+
+    fn asked(&self, question: Question) {
+        if let Some(questions) = &*self.questions.load()
+            && let Err(TrySendError::Full(question)) = questions.try_send(question)
+        {
+            question.answer(YOURSELF.to_vec());
+        }
+    }
+
+    fn keep_lease(
+        &self,
+        name: &[u8],
+        lifetime: Option<Duration>,
+    ) -> Result<Duration, LeaseRefused> {
+        self.store.keep_lease(name, lifetime)
+    }
+
+    fn end_leases(&self) {
+        self.store.end_leases();
+    }
+
+    fn publishes(&self, key: &[u8]) -> bool {
+        !self.keeps_to_itself(key)
+    }
+
+    fn add_handle(&self) -> bool {
+        let more = |handles| (handles > 0).then_some(handles + 1);
+        self.handles.fetch_update(Relaxed, Relaxed, more).is_ok()
+    }
+
+    fn drop_handle(&self) {
+        if self.handles.fetch_sub(1, Relaxed) == 1 {
+            let membership = self.membership.lock().unwrap_or_else(PoisonError::into_inner).take();
+            drop(membership);
+        }
+    }
+
+    fn housekeep(&self) -> Duration {
+        self.store.housekeep()
+    }
+
+    fn stats(&self) -> CacheStats {
+        self.store.stats()
+    }
+
+    fn figures(&self) -> Vec<Figure> {
+        self.figures.load_full().map(|figures| figures()).unwrap_or_default()
+    }
+
+    fn value_type(&self) -> &'static str {
+        type_name::<V>()
+    }
+
+    fn is_local(&self) -> bool {
+        self.space.is_local
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
+    fn drop(&mut self) {
+        self.store.retire();
+        // The codec is the application's, and this may be the loop.
+        self.pushes.take().into_iter().for_each(drop_later);
+        self.registry.forget(&self.space.name);
+    }
+}

@@ -1,0 +1,311 @@
+//! Read-through loading with single-flight deduplication of concurrent misses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::TryFutureExt as _;
+use weft_proto::id::KeyHash;
+
+use super::handle::{Cache, Shared};
+use crate::loading::{Answer, Load, load_of};
+use crate::publish::EntryOptions;
+use crate::types::{LoadError, check_key};
+use weft_cache::flight::{self, Flights, LoadFailure, Loads};
+use weft_cache::{EntryMeta, Store, Ticket};
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Returns the cached value for `key`, or calls `loader` and caches its result.
+    ///
+    /// Concurrent calls for one key share a single load and receive its value or its error
+    /// (single-flight). Loads affect only the local cache and are never published.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn from_database(id: &str) -> Result<String, std::io::Error> { Ok(format!("user {id}")) }
+    /// let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let users = mesh.cache::<String>("users")?;
+    /// let id = "ann".to_owned();
+    /// let ann = users.get_or_load("ann", async move || from_database(&id).await).await?;
+    /// assert_eq!(users.get("ann"), Some(ann));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Execution and cancellation
+    ///
+    /// No task is spawned. The waiting callers poll the load, on their own threads and runtimes. It
+    /// can outlive the caller that started it, so the loader must own its data: clone what it needs
+    /// and use `async move`. A caller that is cancelled or stops polling does not hold up the
+    /// others. The load is dropped when its last caller is.
+    ///
+    /// # What is cached
+    ///
+    /// - If the key is invalidated during the load, the callers already waiting receive the value,
+    ///   but it is not stored. Later callers start a new load.
+    /// - With [`max_staleness`](super::CacheBuilder::max_staleness), a caller does not join a load
+    ///   whose result could be too stale for it.
+    /// - A value that alone exceeds the cache's maximum weight is returned but not stored.
+    /// - Errors are not cached. The next caller starts a new load.
+    ///
+    /// Callers whose loaders have different error types do not share a load. To set tags or a time
+    /// to live, use [`get_or_load_with`](Self::get_or_load_with) or [`reserve`](Self::reserve).
+    ///
+    /// # Nested loads
+    ///
+    /// A loader may load other keys, from this cache or others. If it waits for its own key,
+    /// directly or through other loads, it gets [`LoadError::Recursive`]. A cycle that passes
+    /// through a separate task or thread is not detected, and deadlocks until the callers give up.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics. For
+    /// loaders that return `anyhow::Error`, see [`LoadError::into_error`].
+    #[doc(alias(
+        "get_with",
+        "try_get_with",
+        "get_or_insert_with",
+        "read_through",
+        "single_flight"
+    ))]
+    pub async fn get_or_load<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
+    where
+        K: AsRef<[u8]>,
+        F: FnOnce() -> L + Send + 'static,
+        L: Future<Output = Result<V, E>> + Send + 'static,
+        E: Send + Sync + 'static,
+    {
+        let key = key.as_ref();
+        check_key(key)?;
+        let shared = &self.shared;
+        let hash = shared.hash(key);
+        if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
+            return Ok(found);
+        }
+        Ok(flight::load(shared, hash, key, loader).await?)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Like [`get_or_load`](Self::get_or_load), but lets the loader control how its value is
+    /// cached.
+    ///
+    /// The loader receives a [`Load`] and returns an [`Answer`], which can set a time to live and
+    /// tags, skip caching, or confirm that the previous value is still valid.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn fetch(_: &str) -> Result<(String, u64), std::io::Error> { Ok(("<h1>Hello</h1>".to_owned(), 60)) }
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// # let pages = mesh.cache::<String>("pages")?;
+    /// use weft::{Answer, Load};
+    /// let load = async |load: Load<String>| {
+    ///     let (page, max_age) = fetch(&load.text()).await?;
+    ///     Ok::<_, std::io::Error>(Answer::from(page).ttl(Duration::from_secs(max_age)))
+    /// };
+    /// assert_eq!(pages.get_or_load_with("/", load).await?, "<h1>Hello</h1>");
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics.
+    pub async fn get_or_load_with<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
+    where
+        K: AsRef<[u8]>,
+        F: FnOnce(Load<V>) -> L + Send + 'static,
+        L: Future<Output = Result<Answer<V>, E>> + Send + 'static,
+        E: Send + Sync + 'static,
+    {
+        let key = key.as_ref();
+        check_key(key)?;
+        let shared = &self.shared;
+        let hash = shared.hash(key);
+        if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
+            return Ok(found);
+        }
+        let (of, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
+        // Looked up only when the load has begun: the fence keeps out what comes over its value.
+        let load = move || loader(load_of(&owner, hash, &of)).map_ok(Answer::brought);
+        Ok(flight::load(shared, hash, key, load).await?)
+    }
+}
+
+/// What becomes of a value that was loaded.
+#[derive(Clone, Debug)]
+pub(crate) enum Kept {
+    /// It is stored, as these say.
+    As(EntryOptions),
+    /// It is stored with the tags of the value that was here, and for so long.
+    Tagged(Box<[u32]>, Option<Duration>),
+    /// Another peer had it, with these tags, and what is left of its time. It was loaded so long before this load began.
+    Given { tags: Box<[u32]>, ttl: Option<Duration>, before: Duration },
+    /// Another peer has loaded it, and did not store it.
+    GivenAlone,
+    /// It is for those who wait for it alone.
+    Not,
+}
+
+impl Kept {
+    /// With this time to live, unless it has one.
+    pub(crate) fn or_ttl(self, ttl: Duration) -> Self {
+        match self {
+            Self::As(options) => Self::As(options.or_ttl(ttl)),
+            Self::Tagged(tags, own) => Self::Tagged(tags, own.or(Some(ttl))),
+            Self::Given { .. } | Self::GivenAlone | Self::Not => self,
+        }
+    }
+
+    fn has_tags(&self) -> bool {
+        match self {
+            Self::As(options) => options.has_tags(),
+            Self::Tagged(tags, _) | Self::Given { tags, .. } => !tags.is_empty(),
+            // What tags it has is not known.
+            Self::GivenAlone => true,
+            Self::Not => false,
+        }
+    }
+}
+
+impl Default for Kept {
+    fn default() -> Self {
+        Self::As(EntryOptions::new())
+    }
+}
+
+/// A value returned by a read that accepts stale values, and whether it is stale.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loaded<V> {
+    /// The cached or loaded value.
+    pub value: V,
+    /// The reason why a stale value was returned, or `None` if it is not known to be stale.
+    ///
+    /// A stale value was [softly invalidated](crate::Invalidate::soft), or has expired and is
+    /// within its [grace period](super::CacheBuilder::grace).
+    pub stale: Option<Stale>,
+}
+
+/// The reason why a read returned a stale value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stale {
+    /// Another caller is loading the new value.
+    Loading,
+    /// The load is taking longer than the soft timeout.
+    SourceSlow,
+    /// Loading from the source failed.
+    SourceFailed,
+}
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Like [`get_or_load`](Self::get_or_load), but returns a stale value instead of waiting for
+    /// another caller's load (stale-while-revalidate).
+    ///
+    /// After a [soft invalidation](crate::Invalidate::soft), the first caller reloads the key and
+    /// waits for the result. Concurrent callers get the old value, marked as stale, until its
+    /// time to live ends. This requires
+    /// [`stale_while_revalidate`](super::CacheBuilder::stale_while_revalidate). Expired values
+    /// within their [grace period](super::CacheBuilder::grace) are served in the same way.
+    ///
+    /// If the load fails, the first caller gets the error and the next caller retries. Only the
+    /// first caller drives the load: if it stops polling its future, the others keep getting the
+    /// old value. The reloaded entry has no tags, even if the stale entry had some.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn render() -> Result<String, std::io::Error> { Ok("<h1>News</h1>".to_owned()) }
+    /// let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let pages = mesh.cache_builder::<String>("pages").stale_while_revalidate(true).build()?;
+    /// pages.get_or_load_stale("/", render).await?;
+    /// pages.invalidate_all().soft().await?;
+    /// let page = pages.get_or_load_stale("/", render).await?; // The first caller reloads.
+    /// assert_eq!(page.stale, None);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics.
+    pub async fn get_or_load_stale<K, F, L, E>(
+        &self,
+        key: K,
+        loader: F,
+    ) -> Result<Loaded<V>, LoadError<E>>
+    where
+        K: AsRef<[u8]>,
+        F: FnOnce() -> L + Send + 'static,
+        L: Future<Output = Result<V, E>> + Send + 'static,
+        E: Send + Sync + 'static,
+    {
+        let key = key.as_ref();
+        check_key(key)?;
+        let shared = &self.shared;
+        let hash = shared.hash(key);
+        let is_loading = || shared.flights.is_loading::<E>(&shared.store, hash, key);
+        let found = shared.store.with_stale(hash, key, |entry, is_stale| {
+            let stale = is_stale.then_some(Stale::Loading);
+            (!is_stale || is_loading()).then(|| Loaded { value: entry.value().clone(), stale })
+        });
+        if let Some(found) = found.flatten() {
+            if found.stale.is_some() {
+                shared.store.count_stale();
+            }
+            return Ok(found);
+        }
+        Ok(Loaded { value: flight::load(shared, hash, key, loader).await?, stale: None })
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
+    type Value = V;
+    type Options = Kept;
+
+    fn store(&self) -> &Store<V> {
+        &self.store
+    }
+
+    fn flights(&self) -> &Flights<V> {
+        &self.flights
+    }
+
+    fn fill(&self, began: Ticket, hash: KeyHash, key: &[u8], value: &V, kept: Kept) -> bool {
+        // One that another peer had may be from before the load, and so too old for who joined that late.
+        let is_older = matches!(&kept, Kept::Given { before, .. } if !before.is_zero());
+        let is_unsure = kept.has_tags() || is_older && self.store.is_bounded();
+        if self.rejects_values() {
+            return is_unsure;
+        }
+        let (value, mut began) = (value.clone(), began);
+        if let Kept::Given { before, .. } = &kept {
+            began = began.earlier(*before);
+        }
+        let store = |meta: EntryMeta<'_>| self.store.fill(began, hash, key, value, meta);
+        let lease = |name: &[u8]| self.store.lease_tag(name, began);
+        // Whoever refuses it: those who wait have their value.
+        let _ = match kept {
+            Kept::Not => return false,
+            Kept::GivenAlone => return true,
+            Kept::As(options) => options.hashed(&self.publisher, lease, store),
+            Kept::Tagged(tags, ttl) | Kept::Given { tags, ttl, .. } => {
+                store(EntryMeta { tags: &tags, ttl, refused: None })
+            }
+        };
+        is_unsure
+    }
+}
+
+impl<E> From<LoadFailure<E>> for LoadError<E> {
+    fn from(failure: LoadFailure<E>) -> Self {
+        match failure {
+            LoadFailure::Loader(error) => Self::Loader(error),
+            LoadFailure::Panicked => Self::Panicked,
+            LoadFailure::Recursive => Self::Recursive,
+        }
+    }
+}

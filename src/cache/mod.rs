@@ -1,0 +1,35 @@
+//! The typed [`Cache`]: configuration, lookups, writes, loads and warm restarts.
+//!
+//! This layer joins a table from `weft-cache` to the publish queue and the registry.
+
+mod builder;
+mod config;
+mod group;
+mod handle;
+mod load;
+mod push;
+mod reservation;
+mod scan;
+mod state;
+#[cfg(test)]
+mod tests;
+mod transaction;
+mod warm_restart;
+mod write;
+
+pub use self::builder::CacheBuilder;
+pub(crate) use self::config::{Reopened, ReplicaConfig};
+pub(crate) use self::group::GroupKey;
+pub use self::group::{BeginGroupWrite, GroupWrite};
+pub(crate) use self::handle::Shared;
+pub use self::handle::{Cache, Figure};
+pub(crate) use self::load::Kept;
+pub use self::load::{Loaded, Stale};
+pub use self::push::Versioned;
+pub use self::reservation::{Reservation, Reservations};
+pub use self::scan::Scan;
+pub use self::state::CoherenceState;
+pub use self::transaction::{Transaction, TransactionError};
+pub(crate) use self::warm_restart::Resumption;
+pub use self::warm_restart::{RestoreError, Restored};
+pub use self::write::{BeginWrite, Write, WriteError, Written};

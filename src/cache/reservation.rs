@@ -1,0 +1,166 @@
+//! Manual loads. A reservation taken before reading the source fences the fill against
+//! invalidations that arrive in between.
+
+use std::fmt;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use weft_proto::id::KeyHash;
+
+use super::handle::Shared;
+use crate::publish::EntryOptions;
+use crate::registry::AnyCache as _;
+use crate::types::check_key;
+use weft_cache::Ticket;
+
+/// Bytes of a key that are remembered without taking memory for it: most keys are shorter.
+const KEY_INLINE: usize = 40;
+
+/// What is remembered between a beginning and its end.
+pub(super) struct Begun<V: Clone + Send + Sync + 'static> {
+    pub(super) shared: Arc<Shared<V>>,
+    pub(super) key: SmallVec<[u8; KEY_INLINE]>,
+    pub(super) hash: KeyHash,
+    pub(super) ticket: Ticket,
+}
+
+impl<V: Clone + Send + Sync + 'static> Begun<V> {
+    /// For a key that is short enough.
+    pub(super) fn new(shared: &Arc<Shared<V>>, key: &[u8]) -> Self {
+        // As a handle does: what is begun in a cache ends in it, and not beside a new one of its name.
+        let is_open = shared.add_handle();
+        debug_assert!(is_open, "a cache is at hand");
+        let (hash, ticket) = (shared.hash(key), shared.store.begin_fill());
+        Self { shared: Arc::clone(shared), key: SmallVec::from_slice(key), hash, ticket }
+    }
+
+    pub(super) fn is_overtaken(&self) -> bool {
+        self.shared.store.overtaken(self.hash, &self.key, self.ticket)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Drop for Begun<V> {
+    fn drop(&mut self) {
+        self.shared.leave();
+    }
+}
+
+/// A permit to cache a value that you read from the source yourself.
+///
+/// Take it with [`Cache::reserve`](crate::Cache::reserve) before reading the source, then call
+/// [`fill`](Self::fill). The fill is rejected if the key was invalidated in between, because the
+/// value could be stale.
+///
+/// A fill affects only the local cache and is never published. If you are changing the source, use
+/// [`Cache::begin_write`](crate::Cache::begin_write) instead.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(users: weft::Cache<String>) {
+/// let reservation = users.reserve("ann");
+/// let value = String::from("read from the database");
+/// if !reservation.fill(value) {
+///     // The key changed during the read, so the value was not cached.
+/// }
+/// # }
+/// ```
+#[must_use = "a reservation stores nothing until you call `fill`"]
+pub struct Reservation<V: Clone + Send + Sync + 'static> {
+    begun: Begun<V>,
+    /// Not where the key is too long for any cache; then it is not remembered.
+    fits: bool,
+}
+
+impl<V: Clone + Send + Sync + 'static> Reservation<V> {
+    pub(super) fn new(shared: &Arc<Shared<V>>, key: &[u8]) -> Self {
+        let fits = check_key(key).is_ok();
+        Self { begun: Begun::new(shared, if fits { key } else { &[] }), fits }
+    }
+
+    /// Stores the value in the local cache, and returns whether it was stored.
+    ///
+    /// Returns `false` if the key was invalidated after the reservation, the key is longer than
+    /// [64 KiB](weft_proto::limits::KEY_BYTES_MAX), the value alone exceeds the cache's maximum
+    /// weight, the cache's [drop backlog](crate::Cache#dropping-values) is full, or the peer has
+    /// left the mesh.
+    pub fn fill(self, value: V) -> bool {
+        self.fill_with_options(value, &EntryOptions::new())
+    }
+
+    /// Like [`fill`](Self::fill), with a time to live, tags or leases for the entry.
+    ///
+    /// Also returns `false` if a tag was invalidated after the reservation, the options are
+    /// [invalid](EntryOptions::check), or a lease has not been active since the reservation.
+    pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
+        let Begun { shared, key, hash, ticket } = &self.begun;
+        if !self.fits || shared.rejects_values() {
+            // The last to go.
+            let _value = shared.store.hold(value);
+            drop(self);
+            return false;
+        }
+        let store =
+            |meta: weft_cache::EntryMeta<'_>| shared.store.fill(*ticket, *hash, key, value, meta);
+        let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
+        options.hashed(&shared.publisher, lease, store).is_ok()
+    }
+
+    /// Returns `true` if [`fill`](Self::fill) would be rejected because the key was invalidated or
+    /// is too long.
+    ///
+    /// A fill can still be rejected after this returns `false`.
+    #[must_use]
+    pub fn is_overtaken(&self) -> bool {
+        !self.fits || self.begun.is_overtaken()
+    }
+}
+
+/// A [`Reservation`] for any number of keys that are not known until the source has been read.
+///
+/// Returned by [`Cache::reserve_any`](crate::Cache::reserve_any).
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn newest_users() -> [(&'static str, u32); 2] { [("ann", 1), ("bob", 2)] }
+/// # let mesh = weft::Mesh::standalone("shop").start().await?;
+/// # let users = mesh.cache::<u32>("users")?;
+/// let reserved = users.reserve_any(); // Reserve before reading the source.
+/// for (name, user) in newest_users().await {
+///     reserved.of(name).fill(user);
+/// }
+/// assert_eq!(users.get("bob"), Some(2));
+/// # Ok(()) }
+/// ```
+#[must_use = "reservations store nothing until you call `of` and `fill`"]
+pub struct Reservations<V: Clone + Send + Sync + 'static>(Begun<V>);
+
+impl<V: Clone + Send + Sync + 'static> Reservations<V> {
+    pub(super) fn new(shared: &Arc<Shared<V>>) -> Self {
+        Self(Begun::new(shared, &[]))
+    }
+
+    /// Returns a reservation for `key` that dates from when `self` was created.
+    pub fn of(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
+        let mut of_key = Reservation::new(&self.0.shared, key.as_ref());
+        of_key.begun.ticket = self.0.ticket;
+        of_key
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> fmt::Debug for Reservations<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reservations").finish_non_exhaustive()
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> fmt::Debug for Reservation<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reservation")
+            .field("hash", &self.begun.hash)
+            .field("overtaken", &self.is_overtaken())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,303 @@
+//! Caches on a queue without a loop: what is stored, what is published, who loads.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use weft_proto::id::{ClusterName, KeyHash, KeyHasher, Namespace};
+use weft_proto::limits::KEY_BYTES_MAX;
+use weft_proto::shards::{ShardSet, Touched, shard_of};
+use weft_proto::wire::record::RecordKind;
+
+use crate::ops::{Named, Target};
+use crate::publish::{Outgoing, PublishQueue, Publisher};
+use crate::registry::{AnyCache, Invalidation, Registry};
+use crate::*;
+use weft_cache::{Horizon, InvalidPattern};
+
+mod broad;
+mod clogged;
+mod dropped;
+mod groups;
+mod loads;
+mod policies;
+mod pushes;
+#[cfg(feature = "planted")]
+mod released;
+mod states;
+mod writes;
+
+/// Far longer than anything here takes; a test that waits this long has found a hang.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// What a mesh gives to its caches.
+struct Bench {
+    registry: Arc<Registry>,
+    queue: Option<Arc<PublishQueue>>,
+    hasher: KeyHasher,
+}
+
+impl Bench {
+    fn with_queue(capacity: usize) -> Self {
+        let queue = Arc::new(PublishQueue::new(capacity, Box::new(|| {})));
+        Self { queue: Some(queue), ..Self::standalone() }
+    }
+
+    fn standalone() -> Self {
+        let hasher = ClusterName::new("test").unwrap().key_hasher();
+        Self { registry: Arc::new(Registry::new(Horizon::alone())), queue: None, hasher }
+    }
+
+    fn publisher(&self) -> Publisher {
+        Publisher::new(self.queue.clone(), self.hasher.clone())
+    }
+
+    fn builder<V: Clone + Send + Sync + 'static>(&self, name: &str) -> CacheBuilder<V> {
+        CacheBuilder::new(name, Arc::clone(&self.registry), self.publisher())
+    }
+
+    fn cache<V: Clone + Send + Sync + 'static>(&self, name: &str) -> Cache<V> {
+        self.builder(name).build().unwrap()
+    }
+
+    fn queue(&self) -> &PublishQueue {
+        self.queue.as_ref().unwrap()
+    }
+
+    fn published(&self) -> Vec<Outgoing> {
+        std::iter::from_fn(|| self.queue().pop(|_| true)).collect()
+    }
+
+    fn record(&self, key: &str) -> Outgoing {
+        let (kind, namespace) = (RecordKind::Key, Namespace::new("users").unwrap());
+        let hash = self.hasher.hash(key.as_bytes());
+        Outgoing {
+            kind,
+            namespace,
+            hash,
+            text: None,
+            note: None,
+            others: Box::default(),
+            change: None,
+        }
+    }
+
+    /// As the loop does with another peer's records.
+    fn arrives(&self, name: &str, key: &str) {
+        let KeyHash(hash) = self.hasher.hash(key.as_bytes());
+        self.registry.cache_named(name).unwrap().apply(Invalidation::Keys(&[hash]));
+    }
+}
+
+#[tokio::test]
+async fn fills_and_local_invalidations_publish_nothing() {
+    let bench = Bench::with_queue(8);
+    let users = bench.cache("users");
+    assert!(users.reserve("ann").fill(1));
+    let loaded = users.get_or_load("bob", async || Ok::<_, Infallible>(2)).await;
+    assert_eq!((users.get("ann"), loaded, users.get("bob")), (Some(1), Ok(2), Some(2)));
+    users.invalidate("ann").local().unwrap();
+    assert_eq!((users.get("ann"), users.len()), (None, 1));
+    assert_eq!(bench.published(), []);
+}
+
+/// An invalidation by name, as a mesh's handle makes it.
+fn by_name(bench: &Bench, name: &str, key: &str) -> Result<(), PublishError> {
+    let (registry, publisher) = (&bench.registry, &bench.publisher());
+    Invalidate::key(Target { publisher, registry, space: Named::Name(name) }, key).try_now()
+}
+
+#[test]
+fn a_namespace_may_carry_keys() {
+    let bench = Bench::with_queue(8);
+    let users = bench.builder::<u8>("users").full_keys(true).build().unwrap();
+    users.invalidate("ann").try_now().unwrap();
+    by_name(&bench, "users", "bob").unwrap();
+    let keys: Vec<_> = bench.published().into_iter().map(|record| record.text).collect();
+    assert_eq!(keys, [Some(Box::from(*b"ann")), Some(Box::from(*b"bob"))]);
+}
+
+#[test]
+fn a_namespace_has_one_cache_of_one_type() {
+    let bench = Bench::standalone();
+    let users = bench.cache::<u8>("users");
+    let same = bench.cache::<u8>("users");
+    assert!(users.reserve("ann").fill(1));
+    assert_eq!(same.get("ann"), Some(1));
+    let error = bench.builder::<String>("users").build().unwrap_err();
+    let (held, wanted) = ("u8", "alloc::string::String");
+    assert_eq!(error, CacheError::TypeMismatch { namespace: "users".into(), held, wanted });
+    assert!(matches!(bench.builder::<u8>("").build(), Err(CacheError::Namespace(_))));
+    let zero = bench.builder::<u8>("none").capacity(0).build();
+    assert!(matches!(zero, Err(CacheError::Capacity { capacity: 0, .. })));
+}
+
+#[test]
+fn the_last_handle_frees_the_cache_and_its_records_go_out_all_the_same() {
+    let bench = Bench::with_queue(8);
+    let value = Arc::new(());
+    let users = bench.cache("users");
+    let other = users.clone();
+    users.begin_write("ann").try_now().unwrap().insert(Arc::clone(&value));
+    drop(users);
+    assert_eq!((Arc::strong_count(&value), bench.registry.stats().len()), (2, 1));
+    drop(other);
+    assert_eq!(bench.published(), [bench.record("ann")]);
+    // The keeper of the caches may just be looking at this one.
+    while (Arc::strong_count(&value), bench.registry.stats().len()) != (1, 0) {
+        std::thread::yield_now();
+    }
+    assert!(bench.registry.cache_named("users").is_none());
+    let again = bench.cache::<String>("users"); // of another type now
+    again.begin_write("ann").try_now().unwrap().insert("Ann".to_owned());
+    assert_eq!(bench.published(), [bench.record("ann")]);
+}
+
+#[test]
+fn names_are_not_used_up_with_a_cache_or_without() {
+    let bench = Bench::with_queue(1);
+    for number in 0..=NAMESPACES_MAX {
+        let name = format!("n{number}");
+        by_name(&bench, &name, "key").unwrap();
+        assert_eq!(bench.published()[0].namespace.as_str(), name);
+        if number % 16 == 0 {
+            let small = bench.builder::<u8>(&name).capacity(1).build().unwrap();
+            assert!(small.reserve("ann").fill(1));
+        }
+    }
+    let error = by_name(&bench, "one more", "key").unwrap_err();
+    assert!(matches!(error, PublishError::Namespace(NamespaceError::Invalid(_))));
+    assert!(bench.registry.cache_named("never named").is_none());
+}
+
+/// Kilobytes of memory that this process has in use.
+#[cfg(target_os = "linux")]
+fn resident() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_cache_costs_what_it_holds() {
+    const CACHES: usize = 300;
+    let bench = Bench::standalone();
+    drop(bench.cache::<u64>("first"));
+    // The second time the allocator has old memory to give.
+    for _ in 0..2 {
+        let before = resident();
+        let caches: Vec<_> = (0..CACHES).map(|n| bench.cache(&n.to_string())).collect();
+        let empty = resident().saturating_sub(before) / CACHES;
+        assert!(empty <= 64, "{empty} kB for an empty cache");
+        for cache in &caches {
+            (0..10_u64).for_each(|key| assert!(cache.reserve(key.to_be_bytes()).fill(key)));
+        }
+        let few = resident().saturating_sub(before) / CACHES;
+        assert!(few <= 200, "{few} kB for ten entries");
+    }
+}
+
+#[test]
+fn the_greatest_capacity_is_refused_or_takes_memory_as_it_is_used() {
+    let bench = Bench::standalone();
+    match bench.builder("users").capacity(1 << 31).build() {
+        Ok(users) => {
+            assert!(users.reserve("ann").fill(1));
+            assert_eq!(users.get("ann"), Some(1));
+        }
+        Err(error) => assert!(matches!(error, CacheError::Memory { .. }), "{error}"),
+    }
+}
+
+#[test]
+fn a_weigher_that_panics_leaves_nothing_half_done() {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    let bench = Bench::with_queue(2);
+    let weigh = |_: &[u8], value: &u32| {
+        assert!(*value < 9, "as a weigher may");
+        1
+    };
+    let cache = bench.builder("users").max_weight(10, weigh).build().unwrap();
+    assert!(cache.reserve("ann").fill(1));
+    assert!(catch_unwind(AssertUnwindSafe(|| cache.reserve("ann").fill(9))).is_err());
+    assert_eq!((cache.get("ann"), bench.published().len()), (Some(1), 0));
+    let write = cache.begin_write("ann").try_now().unwrap();
+    assert!(catch_unwind(AssertUnwindSafe(|| write.insert(9))).is_err());
+    assert_eq!((cache.get("ann"), bench.published().len()), (None, 1), "invalidated everywhere");
+    assert_eq!(bench.queue().in_use(), 0);
+}
+
+#[test]
+fn other_peers_records_reach_the_cache_of_their_namespace() {
+    let bench = Bench::with_queue(8);
+    let (users, pages) = (bench.cache("users"), bench.cache("pages"));
+    for cache in [&users, &pages] {
+        assert!(cache.reserve("ann").fill(1) && cache.reserve("bob").fill(2));
+    }
+    bench.arrives("users", "ann");
+    assert_eq!((users.get("ann"), users.get("bob"), pages.get("ann")), (None, Some(2), Some(1)));
+    bench.registry.flush(&Touched::everything(), true);
+    assert_eq!((users.get("bob"), pages.get("ann")), (None, None));
+    // The keeper of the caches may be sweeping too, and then has a part in hand.
+    while !(users.is_empty() && pages.is_empty()) {
+        bench.registry.housekeep();
+    }
+    assert_eq!(bench.published(), []);
+}
+
+#[test]
+fn a_flush_of_shards_drops_and_fences_those_and_no_others() {
+    let bench = Bench::standalone();
+    let (users, pages) = (bench.cache("users"), bench.cache("pages"));
+    let keys: Vec<String> = (0..2_000).map(|n| n.to_string()).collect();
+    for key in &keys {
+        assert!(users.reserve(key).fill(1) && pages.reserve(key).fill(1));
+    }
+    let mut shards = ShardSet::NONE;
+    [3, 64, 255].into_iter().for_each(|shard| shards.insert(shard));
+    let hit = |key: &&String| shards.contains(shard_of(bench.hasher.hash(key.as_bytes())));
+    let under_way: Vec<_> = keys.iter().map(|key| (key, users.reserve(key))).collect();
+    let mut touched = Touched::default();
+    touched.add(&Namespace::new("users").unwrap(), &shards);
+    bench.registry.flush(&touched, true);
+    let flushed = keys.iter().filter(hit).count();
+    assert!((10..60).contains(&flushed), "{flushed} of 2,000 keys in 3 of 256 shards");
+    for key in &keys {
+        assert_eq!((users.get(key).is_none(), pages.get(key)), (hit(&key), Some(1)));
+    }
+    for (key, reservation) in under_way {
+        assert_eq!(reservation.fill(2), !hit(&key), "a load that began before the flush");
+    }
+    bench.registry.flush(&Touched::everything(), true);
+    assert!(keys.iter().all(|key| users.get(key).is_none() && pages.get(key).is_none()));
+}
+
+#[test]
+fn a_cache_whose_last_handle_is_gone_is_not_found_again() {
+    let bench = Bench::standalone();
+    let (users, other) = (bench.cache::<u64>("users"), bench.cache::<u64>("users"));
+    assert!(users.reserve("ann").fill(1));
+    assert_eq!(other.get("ann"), Some(1), "two handles are one cache");
+    assert!(bench.builder::<String>("users").build().is_err());
+    // As the loop and the housekeeper do for a moment.
+    let shared = bench.registry.cache_named("users").unwrap();
+    drop((users, other));
+    let again = bench.cache::<u64>("users");
+    assert_eq!(again.get("ann"), None);
+    assert!(again.reserve("ann").fill(2));
+    drop(shared);
+    bench.arrives("users", "ann");
+    assert_eq!(again.get("ann"), None, "it is the one that is told");
+}
+
+#[test]
+fn handles_and_loads_may_move_between_threads() {
+    fn moves<T: Send>(_: &T) {}
+    let cache = Bench::standalone().cache::<u64>("users");
+    moves(&cache.get_or_load("ann", async || Ok::<_, Infallible>(1)));
+    moves(&cache.reserve("ann"));
+    moves(&cache);
+}

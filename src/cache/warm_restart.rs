@@ -1,0 +1,598 @@
+//! Warm restart: saves a cache to a snapshot file and restores it in the next process.
+//!
+//! A snapshot contains the entries and the position of every stream when it was taken. The next
+//! process first replays all invalidations issued since those positions, then restores only the
+//! entries that none of them touched.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use thiserror::Error;
+use tokio::sync::oneshot;
+use weft_proto::event::Marks;
+use weft_proto::id::{Boot, KeyHasher, Origin, PeerId, Seq};
+use weft_proto::limits::AWAY_MAX;
+use weft_proto::wire::bytes::{Reader, Write as _};
+
+use super::handle::{Cache, Shared};
+use crate::log;
+use crate::mailbox::Request;
+use crate::snapshot::{
+    BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, calendar, corrupt, invalid,
+    put_block,
+};
+use crate::types::Codec;
+use weft_cache::EntryMeta;
+
+const HEADER: u8 = 0;
+const ENTRIES: u8 = 1;
+const TRAILER: u8 = 2;
+
+const FORMAT: Format =
+    Format { name: "cache snapshot", magic: b"weft cache 1\n", trailer: TRAILER, version: 2 };
+
+/// How long a process may take to hear of what happened before it began.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the mesh waits for the caches that are to be restored.
+const CACHES_PATIENCE: Duration = Duration::from_secs(5);
+/// How often it is looked whether the mesh runs yet.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Namespaces without a cache that records may be told of before all count as such.
+const UNHEARD_MAX: usize = 1_024;
+
+/// The longest entry that is saved: half a block.
+const ENTRY_BYTES_MAX: usize = 8 << 20;
+
+/// An entry has an end of its own, or this.
+const NEVER: u64 = u64::MAX;
+
+/// How far a process has come that goes on from another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    /// Its caches are being made, and nothing is to arrive before them.
+    #[default]
+    Begins,
+    /// It hears of what has changed.
+    Hears,
+    CaughtUp,
+}
+
+/// What the caches of a mesh know of an earlier process.
+#[derive(Default)]
+pub(crate) struct Resumption {
+    /// From where this process goes on.
+    from: OnceLock<Marks>,
+    /// The save times of the files that were too old to resume from.
+    too_old: OnceLock<Vec<Duration>>,
+    state: Mutex<State>,
+    changed: Condvar,
+    /// Namespaces of which something was said before they had a cache; `None` when it may be all.
+    unheard: Mutex<Option<BTreeSet<Box<str>>>>,
+    /// When caches were first flushed for records of which nobody knows what they touched; 0 if they were not.
+    flushed: AtomicU64,
+}
+
+impl Resumption {
+    /// Resumes from the positions that all usable `files` have reached, and returns them.
+    pub(crate) fn resume_from(&self, files: &[PathBuf], hasher: &KeyHasher) -> Option<Marks> {
+        let (mut least, mut too_old) = (None::<Marks>, Vec::new());
+        for file in files {
+            atomic_file::remove_abandoned(file, FORMAT.magic);
+            let blocks = Blocks::open(file, &FORMAT, hasher);
+            let problem = match blocks.and_then(|mut blocks| Head::read(&mut blocks)) {
+                Ok(Head { marks, at, .. }) if age(at) < AWAY_MAX => {
+                    least = Some(least.map(|least| least.least(&marks)).unwrap_or(marks));
+                    continue;
+                }
+                Ok(head) => {
+                    too_old.push(head.at);
+                    "it is more than 12 hours old, or dated in the future".to_owned()
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => error.to_string(),
+            };
+            let file = file.display().to_string();
+            log::warn!(
+                "cannot resume from a cache snapshot, starting without it: {file}: {problem}"
+            );
+        }
+        // This runs once, before the mesh starts.
+        let _ = self.too_old.set(too_old);
+        least.inspect(|marks| self.resume(marks.clone()))
+    }
+
+    /// This process goes on from here. To be called before it begins.
+    pub(crate) fn resume(&self, from: Marks) {
+        *self.unheard() = Some(BTreeSet::new());
+        // Once, by who starts the mesh.
+        let _ = self.from.set(from);
+    }
+
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.from.get().is_some()
+    }
+
+    /// Whether the loop is to say when all was applied.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.is_wanted() && *self.state() != State::CaughtUp
+    }
+
+    /// All that was issued before this process began is applied to its caches.
+    pub(crate) fn caught_up(&self) {
+        self.reached(State::CaughtUp);
+    }
+
+    fn reached(&self, state: State) {
+        let mut reached = self.state();
+        *reached = state.max(*reached);
+        self.changed.notify_all();
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Blocks until a state is reached, for [`LOOK_EVERY`] at most. Returns whether it is.
+    fn wait(&self, wanted: State) -> bool {
+        let is_early = |state: &mut State| *state < wanted;
+        let waited = self.changed.wait_timeout_while(self.state(), LOOK_EVERY, is_early);
+        *waited.unwrap_or_else(PoisonError::into_inner).0 >= wanted
+    }
+
+    /// Blocks the loop until the first cache is to be restored, so that all are there before anything arrives; some seconds at most, or
+    /// until `is_over`.
+    pub(crate) fn wait_for_caches(&self, is_over: impl Fn() -> bool) {
+        let began = Instant::now();
+        while self.is_wanted() && !is_over() && began.elapsed() < CACHES_PATIENCE {
+            if self.wait(State::Hears) {
+                return;
+            }
+        }
+        self.reached(State::Hears);
+    }
+
+    /// A namespace has no cache, and something was said of it.
+    pub(crate) fn unheard_of(&self, namespace: &str) {
+        if !self.is_wanted() {
+            return;
+        }
+        let mut unheard = self.unheard();
+        if unheard.as_ref().is_some_and(|names| names.len() >= UNHEARD_MAX) {
+            *unheard = None;
+        }
+        if let Some(names) = &mut *unheard
+            && !names.contains(namespace)
+        {
+            names.insert(namespace.into());
+        }
+    }
+
+    /// At `now`, and before caches are flushed: what was missed may be of any namespace.
+    pub(crate) fn flushed(&self, now: u64) {
+        // Only the loop flushes.
+        if self.flushed.load(Relaxed) == 0 {
+            self.flushed.store(now.max(1), Relaxed);
+        }
+    }
+
+    fn unheard(&self) -> MutexGuard<'_, Option<BTreeSet<Box<str>>>> {
+        self.unheard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a cache was told of everything that came; it was in the registry at `registered`. For who knows that this process
+    /// has caught up.
+    fn has_heard_all(&self, namespace: &str, registered: u64) -> bool {
+        let unheard = self.unheard();
+        let is_heard = unheard.as_ref().is_some_and(|names| !names.contains(namespace));
+        let flushed = self.flushed.load(Relaxed);
+        is_heard && (flushed == 0 || registered < flushed)
+    }
+
+    /// Whether what a file reflects was followed by all that this process has heard.
+    fn covers(&self, marks: &Marks) -> bool {
+        let Some(from) = self.from.get() else { return false };
+        let reflected = |origin: &Origin| {
+            let applied = marks.applied.get(origin).max(marks.forgotten.get(origin));
+            applied.copied().unwrap_or_default()
+        };
+        let streams = from.applied.iter().chain(&from.forgotten);
+        streams.into_iter().all(|(origin, &seq)| reflected(origin) >= seq)
+    }
+}
+
+/// An error returned by [`Cache::restore_from`].
+///
+/// The cache remains usable, and nothing was restored: the whole file is verified first.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// The file is unreadable, corrupt, or was not written by [`save_to`](Cache::save_to) with the
+    /// same cluster, region, namespace and codec.
+    #[error(transparent)]
+    File(#[from] io::Error),
+    /// The mesh was not started with [`resume`](crate::MeshBuilder::resume) for this file.
+    #[error(
+        "cannot restore the snapshot: the mesh did not resume from it; pass the file to \
+         `MeshBuilder::resume`"
+    )]
+    NotResumed,
+    /// Invalidations for the namespace arrived before its cache was created.
+    ///
+    /// Create all caches before restoring any of them.
+    #[error(
+        "cannot restore the snapshot: invalidations arrived before the cache was created; create \
+         all caches before restoring any"
+    )]
+    TooLate,
+    /// No reachable peer has all invalidations issued since the file was saved, so any entry could
+    /// be stale.
+    #[error(
+        "cannot restore the snapshot: no reachable peer has the invalidations issued since it was \
+         saved"
+    )]
+    Unproven,
+    /// The file is more than twelve hours old, so peers no longer know what has been invalidated
+    /// since. A file that is dated in the future, because the clock was set back, counts as too old.
+    #[error("cannot restore the snapshot: it is more than 12 hours old, or dated in the future")]
+    TooOld,
+}
+
+/// Entry counts from a successful [`Cache::restore_from`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The number of entries in the file.
+    pub read: u64,
+    /// The number of entries restored. The others were invalidated, had expired, did not fit or
+    /// could not be decoded.
+    pub restored: u64,
+}
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Saves the cache to a snapshot file, and returns the number of entries saved.
+    ///
+    /// The next process can load the file with [`restore_from`](Self::restore_from). The file is
+    /// replaced atomically, so an existing snapshot survives a failure. Temporary files that killed
+    /// processes left beside it are removed. This method blocks the thread on disk I/O.
+    ///
+    /// It skips entries that are attached to a lease, have a [local](crate::Policy::local) policy,
+    /// are larger than 8 MiB, or cannot be encoded by `codec`.
+    ///
+    /// # Errors
+    ///
+    /// - [`NotConnected`](io::ErrorKind::NotConnected) if this peer has not joined the mesh yet.
+    /// - [`Unsupported`](io::ErrorKind::Unsupported) in a standalone mesh, for a local cache, and
+    ///   after [`leave`](crate::Mesh::leave).
+    /// - [`AlreadyExists`](io::ErrorKind::AlreadyExists) if `path` holds another kind of file, or a
+    ///   snapshot of another cluster, region or namespace. It is left as is.
+    /// - Any error from the file system.
+    #[doc(alias("snapshot", "persist"))]
+    pub fn save_to(&self, path: impl AsRef<Path>, codec: &impl Codec<V>) -> io::Result<u64> {
+        let (answer, marks) = oneshot::channel();
+        let asked = !self.shared.space.is_local
+            && self.registry().token_requests().ask(Request::Marks(answer));
+        let marks = asked.then(|| pollster::block_on(marks).ok()).flatten();
+        let marks = marks.ok_or(io::ErrorKind::Unsupported)?.ok_or(io::ErrorKind::NotConnected)?;
+        let (path, hasher) = (path.as_ref(), self.shared.publisher.hasher());
+        // The codec may differ: after a change of codec, the cache's previous file is useless.
+        blocks::check_replaceable(path, &FORMAT, hasher, &self.shared.owner(), |_, _| Ok(()))?;
+        atomic_file::remove_abandoned(path, FORMAT.magic);
+        atomic_file::replace(path, |file| {
+            let saved = self.shared.save(file, codec, &marks)?;
+            // Leaving empties the cache, so keep the previous snapshot if the two overlapped.
+            if self.shared.is_stopped() {
+                Err(io::ErrorKind::Unsupported.into())
+            } else {
+                Ok(saved)
+            }
+        })
+    }
+
+    /// Restores the entries that an earlier process [saved](Self::save_to), except those that have
+    /// expired or been invalidated since.
+    ///
+    /// The same file must be passed to [`MeshBuilder::resume`](crate::MeshBuilder::resume) when the
+    /// mesh starts.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let file = "/var/lib/shop/users";
+    /// let mesh = weft::Mesh::builder("shop").seed("127.0.0.1:7947").resume(file).start().await?;
+    /// let users = mesh.cache::<String>("users")?; // Create all caches before restoring any.
+    /// match users.restore_from(file, weft::Raw).await {
+    ///     Ok(restored) => println!("restored {} users", restored.restored),
+    ///     Err(error) => println!("starting with a cold cache: {error}"),
+    /// }
+    /// // Save periodically, and before leaving the mesh.
+    /// users.save_to(file, &weft::Raw)?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Requirements
+    ///
+    /// - Create all caches before restoring any. The peer delays joining until the first restore,
+    ///   for at most five seconds, so that no invalidation arrives before its cache exists.
+    /// - The file must be less than twelve hours old.
+    /// - A reachable peer must have been running since the file was saved, because this peer
+    ///   fetches the invalidations that it missed before it restores anything. Otherwise the call
+    ///   takes a minute to fail, so do not make your service's startup wait for it.
+    ///
+    /// # Limitations
+    ///
+    /// Invalidations from a peer that is currently unreachable take effect only when it returns, as
+    /// for any cache. With [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict), the restore
+    /// waits for them. Entries removed with [`Invalidate::local`](crate::Invalidate::local) after
+    /// the save are restored.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`RestoreError`] if the file cannot be read or a requirement is not met.
+    #[doc(alias("warm_restart", "warm_start"))]
+    pub async fn restore_from(
+        &self,
+        path: impl AsRef<Path>,
+        codec: impl Codec<V>,
+    ) -> Result<Restored, RestoreError> {
+        self.registry().resumption().reached(State::Hears);
+        let (cache, path) = (self.clone(), path.as_ref().to_owned());
+        let (answer, restored) = oneshot::channel();
+        let restore = move || {
+            // The caller may have given up.
+            let ends = EndRestoring(&cache.shared);
+            let _ = answer.send(ends.0.restore(&path, &codec));
+        };
+        // It reads, and calls the application's codec.
+        thread::Builder::new().name("weft-restore".to_owned()).spawn(restore)?;
+        let gone = || io::Error::other("cannot restore the snapshot: the codec panicked");
+        restored.await.map_err(|_| gone())?
+    }
+}
+
+/// Whatever happens, a panic of the codec too: nothing more will be restored.
+struct EndRestoring<'a, V: Clone + Send + Sync + 'static>(&'a Shared<V>);
+
+impl<V: Clone + Send + Sync + 'static> Drop for EndRestoring<'_, V> {
+    fn drop(&mut self) {
+        self.0.store.end_restoring();
+    }
+}
+
+/// The first block of a file.
+struct Head {
+    /// The wall-clock time of the save.
+    at: Duration,
+    codec: Vec<u8>,
+    marks: Marks,
+}
+
+fn put_marks(block: &mut Vec<u8>, marks: &BTreeMap<Origin, Seq>) {
+    block.put_u32(u32::try_from(marks.len()).unwrap_or(u32::MAX));
+    for (origin, seq) in marks {
+        block.put_u64(origin.peer.0);
+        block.put_u64(origin.boot.0);
+        block.put_u64(seq.0);
+    }
+}
+
+impl Head {
+    fn write(&self) -> Vec<u8> {
+        let mut block = vec![HEADER];
+        block.put_u64(u64::try_from(self.at.as_millis()).unwrap_or(u64::MAX));
+        // At most 32 bytes.
+        block.put_u8(u8::try_from(self.codec.len()).unwrap_or(u8::MAX));
+        block.extend(&self.codec[..self.codec.len().min(u8::MAX.into())]);
+        put_marks(&mut block, &self.marks.applied);
+        put_marks(&mut block, &self.marks.forgotten);
+        block
+    }
+
+    fn read(blocks: &mut Blocks<'_, impl io::Read + io::Seek>) -> io::Result<Self> {
+        let block = blocks.next()?;
+        let mut reader = Reader::new(&block[1..]);
+        let at = Duration::from_millis(reader.u64().map_err(corrupt)?);
+        let len = reader.u8().map_err(corrupt)?;
+        let codec = reader.take(len.into()).map_err(corrupt)?.to_vec();
+        let mut marks = || {
+            let count = reader.u32().map_err(corrupt)?;
+            let mark = |_| {
+                let peer = PeerId(reader.u64().map_err(corrupt)?);
+                let boot = Boot(reader.u64().map_err(corrupt)?);
+                Ok((Origin { peer, boot }, Seq(reader.u64().map_err(corrupt)?)))
+            };
+            (0..count).map(mark).collect::<io::Result<_>>()
+        };
+        let marks = Marks { applied: marks()?, forgotten: marks()? };
+        Ok(Self { at, codec, marks })
+    }
+}
+
+/// Returns the time since `saved_at`. If the wall clock was set back, any time may have passed.
+fn age(saved_at: Duration) -> Duration {
+    calendar().checked_sub(saved_at).unwrap_or(Duration::MAX)
+}
+
+/// As [`Cache::save_to`] and [`Cache::restore_from`], for who has neither files nor a calendar.
+#[cfg(feature = "planted")]
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    pub(crate) fn save_into(&self, file: &mut Vec<u8>, codec: &impl Codec<V>, marks: &Marks) {
+        self.shared.save(file, codec, marks).expect("invariant: memory takes it");
+    }
+
+    pub(crate) fn take_back(
+        &self,
+        file: &[u8],
+        codec: &impl Codec<V>,
+        age: Duration,
+    ) -> Result<Restored, RestoreError> {
+        let mut blocks =
+            Blocks::read(io::Cursor::new(file), &FORMAT, self.shared.publisher.hasher())?;
+        Head::read(&mut blocks)?;
+        self.shared.take(&mut blocks, codec, age)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    fn owner(&self) -> Owner {
+        Owner::new(self.space.name.as_str(), self.registry())
+    }
+
+    /// Writes all entries, which reflect at least the records up to `marks`.
+    pub(super) fn save(
+        &self,
+        file: &mut impl io::Write,
+        codec: &impl Codec<V>,
+        marks: &Marks,
+    ) -> io::Result<u64> {
+        let hasher = self.publisher.hasher();
+        file.write_all(FORMAT.magic)?;
+        let head = Head { at: calendar(), codec: codec.name().into(), marks: marks.clone() };
+        put_block(file, hasher, &head.write())?;
+        let (mut block, mut count, mut next) = (vec![ENTRIES], 0, Some(0));
+        while let Some(from) = next {
+            let mut found = Vec::new();
+            next = self.store.scan(from, |entry| {
+                let hangs = entry.tags().first().is_some_and(|&tag| weft_cache::is_lease(tag));
+                // One without an age is out of date.
+                let is_shared = !self.keeps_to_itself(entry.key());
+                if !hangs && is_shared && entry.age().is_some() {
+                    let (key, tags) = (entry.key().to_vec(), entry.tags().to_vec());
+                    found.push((key, tags, entry.expires_in(), entry.value().clone()));
+                }
+            });
+            for (key, tags, left, value) in found {
+                // It runs the application's code, so not while entries are looked at.
+                let encoded = codec.encode(&value).ok();
+                let Some(value) =
+                    encoded.filter(|value| key.len() + value.len() <= ENTRY_BYTES_MAX)
+                else {
+                    continue;
+                };
+                let left =
+                    left.map_or(NEVER, |left| u64::try_from(left.as_millis()).unwrap_or(NEVER));
+                block.put_u64(left);
+                block.put_u8(u8::try_from(tags.len()).map_err(io::Error::other)?);
+                tags.iter().for_each(|&tag| block.put_u32(tag));
+                for bytes in [&key, &value] {
+                    block.put_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?);
+                    block.extend(bytes);
+                }
+                count += 1;
+                if block.len() >= BLOCK_BYTES {
+                    put_block(file, hasher, &block)?;
+                    block.truncate(1);
+                }
+            }
+        }
+        put_block(file, hasher, &block)?;
+        put_block(file, hasher, &Trailer::encode(&FORMAT, count, &self.owner()))?;
+        Ok(count)
+    }
+
+    /// Verifies the file, waits until this process has caught up, and restores the valid entries.
+    fn restore(&self, path: &Path, codec: &impl Codec<V>) -> Result<Restored, RestoreError> {
+        let mut blocks = Blocks::open(path, &FORMAT, self.publisher.hasher())?;
+        let head = Head::read(&mut blocks)?;
+        self.owner().check(&blocks.trailer()?)?;
+        if head.codec != codec.name().as_bytes() {
+            let (theirs, ours) = (String::from_utf8_lossy(&head.codec), codec.name());
+            let problem = format!("snapshot was saved with codec {theirs:?}, not {ours:?}");
+            return Err(invalid(&problem).into());
+        }
+        blocks.peek(|blocks| read_entries(blocks, |_| {}))?;
+        let resumption = self.registry().resumption();
+        if resumption.too_old.get().is_some_and(|saved| saved.contains(&head.at)) {
+            return Err(RestoreError::TooOld);
+        }
+        if !resumption.covers(&head.marks) {
+            return Err(RestoreError::NotResumed);
+        }
+        let began = Instant::now();
+        while !resumption.wait(State::CaughtUp) {
+            if began.elapsed() > PATIENCE || !self.registry().token_requests().is_open() {
+                return Err(RestoreError::Unproven);
+            }
+        }
+        let age = age(head.at);
+        if age >= AWAY_MAX {
+            return Err(RestoreError::TooOld);
+        }
+        self.take(&mut blocks, codec, age)
+    }
+
+    /// Stores the entries of a file that was saved `age` ago.
+    ///
+    /// Every record published between the save and this process's start must have been applied.
+    fn take(
+        &self,
+        blocks: &mut Blocks<'_, impl io::Read + io::Seek>,
+        codec: &impl Codec<V>,
+        age: Duration,
+    ) -> Result<Restored, RestoreError> {
+        let registered = self.registered.get().copied().unwrap_or_default();
+        if !self.registry().resumption().has_heard_all(self.space.name.as_str(), registered) {
+            return Err(RestoreError::TooLate);
+        }
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(NEVER);
+        let mut restored = 0;
+        let read = read_entries(blocks, |SavedEntry { ttl_ms, tags, key, value }| {
+            let ttl = match ttl_ms {
+                NEVER => None,
+                ttl_ms if ttl_ms <= age_ms => return,
+                ttl_ms => Some(Duration::from_millis(ttl_ms - age_ms)),
+            };
+            let has_lease = tags.iter().any(|&tag| weft_cache::is_lease(tag));
+            if has_lease || self.keeps_to_itself(key) || self.store.is_clogged() {
+                return;
+            }
+            let Ok(value) = codec.decode(value) else { return };
+            let meta = EntryMeta { ttl, tags: &tags, refused: None };
+            restored += u64::from(self.store.restore(self.hash(key), key, value, meta).is_ok());
+        })?;
+        Ok(Restored { read, restored })
+    }
+}
+
+/// A cache entry as it is stored in a file.
+struct SavedEntry<'a> {
+    /// The time to live that remained at the save, or [`NEVER`].
+    ttl_ms: u64,
+    tags: Vec<u32>,
+    key: &'a [u8],
+    value: &'a [u8],
+}
+
+/// Reads the blocks after the header, passes each entry to `visit`, and returns their number.
+fn read_entries(
+    blocks: &mut Blocks<'_, impl io::Read + io::Seek>,
+    mut visit: impl FnMut(SavedEntry<'_>),
+) -> io::Result<u64> {
+    let mut count = 0;
+    loop {
+        let block = blocks.next()?;
+        let mut reader = Reader::new(&block[1..]);
+        match block[0] {
+            ENTRIES => {}
+            TRAILER if reader.u64().map_err(corrupt)? == count => return Ok(count),
+            other => return Err(corrupt(other)),
+        }
+        while !reader.is_empty() {
+            let ttl_ms = reader.u64().map_err(corrupt)?;
+            let tags = (0..reader.u8().map_err(corrupt)?).map(|_| reader.u32());
+            let tags = tags.collect::<Result<_, _>>().map_err(corrupt)?;
+            let mut bytes = || {
+                let len = reader.u32().map_err(corrupt)? as usize;
+                reader.take(len).map_err(corrupt)
+            };
+            visit(SavedEntry { ttl_ms, tags, key: bytes()?, value: bytes()? });
+            count += 1;
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Two-step writes, fenced against concurrent writes and invalidations.
+//!
+//! A write begins before the source changes and ends afterwards. It either stores the new value or
+//! invalidates the key locally, and in both cases publishes a record to the other peers.
+//!
+//! Two commits of one key can reach a cache in a different order than they reached the source, so
+//! arrival order cannot pick the winner. Instead, a write checks whether anything has touched its
+//! key since it began. If so, it only invalidates. If not, it stores its value: any newer change is
+//! still in flight and will remove the value on arrival, because every write publishes after its
+//! commit.
+
+use std::fmt;
+use std::sync::Arc;
+
+use thiserror::Error;
+use weft_proto::limits::TAG_BYTES_MAX;
+use weft_proto::wire::note::Note;
+use weft_proto::wire::record::RecordKind;
+
+use super::handle::{Cache, Shared};
+use super::reservation::Begun;
+use crate::publish::{Call, EntryOptions, Outgoing, Place, Portion, Publishing, Room};
+use crate::registry::OwnChange;
+use crate::trace;
+use crate::types::{PublishError, check_key, check_reason};
+use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
+
+/// A request to begin a write, returned by [`Cache::begin_write`].
+///
+/// Beginning a write reserves a slot in the publish queue. Choose what happens if the queue is
+/// full:
+///
+/// | Call | If the queue is full |
+/// | --- | --- |
+/// | `.await` | Waits asynchronously, on any executor. |
+/// | [`.try_now()`](Self::try_now) | Fails with [`PublishError::Backpressure`]. |
+/// | [`.blocking()`](Self::blocking) | Blocks the thread. For synchronous code. |
+///
+/// # Errors
+///
+/// All three can fail with [`PublishError::KeyTooLong`], [`PublishError::ReasonTooLong`],
+/// [`PublishError::TooManyWrites`] or [`PublishError::Closed`]. No write has begun in that case.
+#[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
+pub struct BeginWrite<'a, V: Clone + Send + Sync + 'static, K> {
+    shared: &'a Arc<Shared<V>>,
+    key: K,
+    note: Option<Arc<Note>>,
+}
+
+impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> {
+    pub(super) fn new(shared: &'a Arc<Shared<V>>, key: K) -> Self {
+        Self { shared, key, note: trace::note() }
+    }
+
+    /// Attaches a reason of at most 128 bytes, which watchers on all peers can read.
+    ///
+    /// See [`Invalidate::reason`](crate::Invalidate::reason).
+    pub fn reason(mut self, reason: impl AsRef<str>) -> Self {
+        if !reason.as_ref().is_empty() {
+            let note = Arc::make_mut(self.note.get_or_insert_default());
+            note.reason = Some(reason.as_ref().into());
+        }
+        self
+    }
+
+    /// Begins the write without waiting.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PublishError::Backpressure`] if the publish queue is full. See [`BeginWrite`] for
+    /// the other errors.
+    pub fn try_now(mut self) -> Result<Write<V>, PublishError> {
+        self.attempt(Portion::Whole)
+    }
+
+    /// Begins the write, blocking the thread while the publish queue is full.
+    ///
+    /// Do not call this from async code: it stalls every task on the thread.
+    ///
+    /// # Errors
+    ///
+    /// See [`BeginWrite`].
+    pub fn blocking(self) -> Result<Write<V>, PublishError> {
+        self.block()
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V, K> {
+    type Done = Write<V>;
+
+    fn attempt(&mut self, _portion: Portion) -> Result<Write<V>, PublishError> {
+        let key = self.key.as_ref();
+        check_key(key)?;
+        check_reason(self.note.as_deref())?;
+        if !self.shared.store.is_here() {
+            return Err(PublishError::Closed);
+        }
+        let stays = self.shared.keeps_to_itself(key);
+        let place = if stays { None } else { self.shared.publisher.try_begin(1)? };
+        let (begun, note) = (Begun::new(self.shared, key), self.note.clone());
+        Ok(Write { begun, place, open: true, cascade: false, note })
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.shared.publisher.room()
+    }
+}
+
+impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> IntoFuture for BeginWrite<'a, V, K> {
+    type Output = Result<Write<V>, PublishError>;
+    type IntoFuture = Publishing<Self>;
+
+    fn into_future(self) -> Publishing<Self> {
+        Publishing::new(self)
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BeginWrite").finish_non_exhaustive()
+    }
+}
+
+/// A guard for an in-flight write of one key, created by [`Cache::begin_write`].
+///
+/// After changing the source, call [`insert`](Self::insert) with the new value. Dropping the guard
+/// invalidates the key on all peers, because the source may have changed despite an error, a panic
+/// or a cancelled future. Call [`cancel`](Self::cancel) if it certainly did not.
+///
+/// None of these waits or returns an error, because the write already has its slot in the publish
+/// queue.
+#[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
+pub struct Write<V: Clone + Send + Sync + 'static> {
+    begun: Begun<V>,
+    /// `None` in a mesh of one.
+    place: Option<Place>,
+    /// Whether it is to be ended yet.
+    open: bool,
+    /// What depends on the key goes too.
+    cascade: bool,
+    note: Option<Arc<Note>>,
+}
+
+/// The outcome of a [`Write`] or a [`GroupWrite`](crate::GroupWrite).
+///
+/// Every outcome except [`Stored`](Self::Stored) removes the key from the local cache. Every
+/// outcome except [`Unpublished`](Self::Unpublished) invalidates it on the other peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Written {
+    /// The value was stored in the local cache.
+    Stored,
+    /// Another write or an invalidation of the key reached this cache after the write began.
+    ///
+    /// The cache cannot tell which change the source committed last, so the next read reloads the
+    /// key.
+    Overtaken,
+    /// The value alone exceeds the cache's [`max_weight`](crate::CacheBuilder::max_weight).
+    TooHeavy {
+        /// The value's weight.
+        weight: u32,
+        /// The cache's maximum total weight.
+        max: u64,
+    },
+    /// The value has too many tags.
+    TooManyTags {
+        /// The number of tags given, capped at `max + 1`.
+        tags: usize,
+        /// The maximum number of tags per entry.
+        max: usize,
+    },
+    /// A tag is empty or too long.
+    TagLength {
+        /// The tag's length in bytes.
+        len: usize,
+        /// The maximum tag length in bytes.
+        max: usize,
+    },
+    /// One of the value's leases is not active on this peer, or was not when the write began.
+    NoLease,
+    /// The backlog of removed values waiting to be dropped is full. See [`Cache`].
+    Clogged,
+    /// This peer left the mesh before the write ended, so **other peers were not notified**.
+    ///
+    /// Finish all writes before calling [`Mesh::leave`](crate::Mesh::leave).
+    Unpublished,
+}
+
+impl From<Result<(), NotStored>> for Written {
+    fn from(stored: Result<(), NotStored>) -> Self {
+        match stored {
+            Ok(()) => Self::Stored,
+            Err(NotStored::Overtaken) => Self::Overtaken,
+            Err(NotStored::TooHeavy { weight, max }) => Self::TooHeavy { weight, max },
+            Err(NotStored::TooManyTags { tags }) => Self::TooManyTags { tags, max: TAGS_MAX },
+            Err(NotStored::TagLength { len }) => Self::TagLength { len, max: TAG_BYTES_MAX },
+            Err(NotStored::NoLease) => Self::NoLease,
+        }
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Write<V> {
+    /// Stores the source's new value locally, and invalidates the key on all other peers.
+    ///
+    /// Call this after the source has committed the change. If the write was
+    /// [overtaken](Written::Overtaken), the key is removed locally instead.
+    pub fn insert(self, value: V) -> Written {
+        self.insert_with_options(value, &EntryOptions::new())
+    }
+
+    /// Like [`insert`](Self::insert), with a time to live, tags or leases for the entry.
+    ///
+    /// The write is also overtaken if one of its tags was invalidated after it began.
+    pub fn insert_with_options(mut self, value: V, options: &EntryOptions) -> Written {
+        let changing = OwnChange::begin(&self.begun.shared);
+        let Begun { shared, key, hash, ticket } = &self.begun;
+        if shared.rejects_values() {
+            // The last to go.
+            let _value = shared.store.hold(value);
+            shared.store.remove(*hash);
+            let is_stopped = shared.is_stopped();
+            let published = self.publish(None) && !is_stopped;
+            drop(changing);
+            drop(self);
+            return if published { Written::Clogged } else { Written::Unpublished };
+        }
+        let has_room = self.place.as_ref().is_some_and(Place::takes_text);
+        let travels = has_room && !self.cascade && options.are_default();
+        // Held, since the codec may panic.
+        let value = shared.store.hold(value);
+        let pushes = shared.pushes.as_ref().filter(|_| travels);
+        let push = pushes.and_then(|pushes| pushes.text(key, value.value()));
+        let value = value.into_value();
+        let store = |meta: EntryMeta<'_>| shared.store.write(*ticket, *hash, key, value, meta);
+        let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
+        let written = Written::from(options.hashed(&shared.publisher, lease, store));
+        let push = push.filter(|_| written == Written::Stored);
+        if self.publish(push) { written } else { Written::Unpublished }
+    }
+
+    /// Also invalidates the entries that depend on this key, on all peers, when the write ends.
+    ///
+    /// See [`Invalidate::cascade`](crate::Invalidate::cascade).
+    pub const fn cascade(mut self) -> Self {
+        self.cascade = true;
+        self
+    }
+
+    /// Ends the write without invalidating anything.
+    ///
+    /// Call this only if the source has not changed and will not. If in doubt, drop the write.
+    pub fn cancel(mut self) {
+        self.open = false;
+    }
+
+    /// Returns `true` if the write has been [overtaken](Written::Overtaken), so that
+    /// [`insert`](Self::insert) would only invalidate.
+    ///
+    /// A write can still be overtaken after this returns `false`.
+    #[must_use]
+    pub fn is_overtaken(&self) -> bool {
+        self.begun.is_overtaken()
+    }
+
+    /// Tells the other peers, after the change was applied here. If nobody hears of it, the key is
+    /// removed, since nobody would tell of changes to come either. `push` is the text that has the new value.
+    fn publish(&mut self, push: Option<Vec<u8>>) -> bool {
+        self.open = false;
+        let Begun { shared, key, hash, .. } = &self.begun;
+        if self.cascade {
+            shared.store.remove_tag(shared.publisher.dependents(*hash));
+        }
+        let Some(place) = self.place.take() else { return true };
+        let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
+        let record = match push {
+            Some(text) => shared.space.push_record(*hash, text),
+            None => Outgoing { kind, ..shared.space.record(*hash, key) },
+        };
+        let scopes = &shared.registry().scopes;
+        let note = scopes.for_one(
+            shared.space.name.as_str(),
+            (!self.cascade).then_some(&key[..]),
+            self.note.take(),
+        );
+        let record = Outgoing { note, ..record };
+        let published = place.push(record);
+        if !published {
+            shared.store.remove(*hash);
+        }
+        published
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Drop for Write<V> {
+    fn drop(&mut self) {
+        if self.open {
+            let _changing = OwnChange::begin(&self.begun.shared);
+            self.begun.shared.store.remove(self.begun.hash);
+            self.publish(None);
+        }
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> fmt::Debug for Write<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Write")
+            .field("hash", &self.begun.hash)
+            .field("overtaken", &self.is_overtaken())
+            .finish_non_exhaustive()
+    }
+}
+
+/// An error returned by [`Cache::write_through`].
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum WriteError<E> {
+    /// The write could not begin. The source was not changed.
+    #[error(transparent)]
+    Publish(#[from] PublishError),
+    /// Updating the source failed. The key was invalidated, in case the source changed anyway.
+    #[error("failed to write to the source; the key was invalidated")]
+    Source(#[source] E),
+}
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Begins a write of `key`.
+    ///
+    /// Call this before changing the source, and finish the [`Write`] afterwards.
+    /// [`write_through`](Self::write_through) does both in one call.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # struct Db; impl Db { async fn save(&self, _: &str) -> Result<(), std::io::Error> { Ok(()) } }
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (mesh, db) = (weft::Mesh::standalone("shop").start().await?, Db);
+    /// let users = mesh.cache::<String>("users")?;
+    /// let write = users.begin_write("ann").await?;
+    /// db.save("Ann").await?; // On error, `write` is dropped and invalidates the key.
+    /// write.insert("Ann".to_owned());
+    /// assert_eq!(users.get("ann").as_deref(), Some("Ann"));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Guarantees
+    ///
+    /// Once all writes have ended and their invalidations have arrived, no peer has a value older
+    /// than the source's, whatever order the writers committed and finished in. Until then, a peer
+    /// may serve its previous value. This requires all code that changes the source to use a write,
+    /// or to call [`invalidate`](Self::invalidate) after the change.
+    ///
+    /// If writes of one key overlap on one peer, the first to end stores its value and the others
+    /// only invalidate. A write also only invalidates if another peer's invalidation of the key
+    /// arrives while it is in flight.
+    ///
+    /// # Errors
+    ///
+    /// Each in-flight write occupies a slot in the publish queue, and writes may occupy at most
+    /// half of the slots. Beyond that, beginning a write fails with
+    /// [`PublishError::TooManyWrites`], because waiting for the application's own writes could
+    /// deadlock. See [`BeginWrite`] for the other errors.
+    #[doc(alias("insert", "put", "set"))]
+    pub fn begin_write<K: AsRef<[u8]>>(&self, key: K) -> BeginWrite<'_, V, K> {
+        BeginWrite::new(&self.shared, key)
+    }
+
+    /// Updates the source by calling `change`, then caches and returns the new value.
+    ///
+    /// This is shorthand for [`begin_write`](Self::begin_write), `change` and [`Write::insert`].
+    /// If `change` panics or this future is dropped while it runs, the key is invalidated on all
+    /// peers.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # struct Db; impl Db { async fn save(&self, _: &str) -> Result<(), std::io::Error> { Ok(()) } }
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (mesh, db) = (weft::Mesh::standalone("shop").start().await?, Db);
+    /// # let users = mesh.cache::<String>("users")?;
+    /// let save = async || db.save("Ann").await.map(|()| "Ann".to_owned());
+    /// assert_eq!(users.write_through("ann", save).await?, "Ann");
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`WriteError::Publish`] if the write could not begin. `change` was not called.
+    /// - [`WriteError::Source`] if `change` failed. The key was invalidated on all peers.
+    pub async fn write_through<K, F, L, E>(&self, key: K, change: F) -> Result<V, WriteError<E>>
+    where
+        K: AsRef<[u8]>,
+        F: FnOnce() -> L,
+        L: Future<Output = Result<V, E>>,
+    {
+        let write = self.begin_write(key).await?;
+        let value = change().await.map_err(WriteError::Source)?;
+        // Held, since a clone may panic: then the write ends before the value is dropped.
+        let value = self.shared.store.hold(value);
+        write.insert(value.value().clone());
+        Ok(value.into_value())
+    }
+}

@@ -1,0 +1,194 @@
+//! The [`Loader`] trait and its request and result types.
+
+use std::borrow::Cow;
+use std::error::Error;
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cache::Kept;
+use crate::publish::EntryOptions;
+use weft_cache::flight::Brought;
+
+/// Loads the values of a [`LoadingCache`](crate::LoadingCache) from their source.
+///
+/// Any `'static` closure that takes a [`Load`] and returns a future of a `Result` is a loader.
+/// Implement the trait yourself to load keys in batches.
+pub trait Loader<V: Send>: Send + Sync + 'static {
+    /// The error returned by a failed load.
+    type Error: Into<Box<dyn Error + Send + Sync>> + Send;
+
+    /// The maximum number of keys per call to [`load_many`](Self::load_many).
+    ///
+    /// Defaults to 1, which disables batching. Raising it has no effect without `load_many`.
+    const BATCH: usize = 1;
+
+    /// Loads the value of one key.
+    fn load(&self, load: Load<V>) -> impl Future<Output = Result<Answer<V>, Self::Error>> + Send;
+
+    /// Loads up to [`BATCH`](Self::BATCH) keys and returns one result per key, in the same order.
+    ///
+    /// A batch counts as one load, with one timeout. This method must not fetch other keys of the
+    /// same cache, because they may be part of the same batch.
+    ///
+    /// If it returns no results at all, as the default implementation does, the cache loads each
+    /// key separately with [`load`](Self::load).
+    fn load_many(
+        &self,
+        loads: Vec<Load<V>>,
+    ) -> impl Future<Output = Vec<Result<Answer<V>, Self::Error>>> + Send {
+        let _ = loads;
+        async { Vec::new() }
+    }
+}
+
+impl<V, F, L, A, E> Loader<V> for F
+where
+    V: Send,
+    F: Fn(Load<V>) -> L + Send + Sync + 'static,
+    L: Future<Output = Result<A, E>> + Send,
+    A: Into<Answer<V>>,
+    E: Into<Box<dyn Error + Send + Sync>> + Send,
+{
+    type Error = E;
+
+    async fn load(&self, load: Load<V>) -> Result<Answer<V>, E> {
+        self(load).await.map(Into::into)
+    }
+}
+
+/// A request to load one key, passed to a [`Loader`].
+#[derive(Clone, Debug)]
+pub struct Load<V> {
+    key: Box<[u8]>,
+    /// The value that is here, and its tags.
+    stale: Option<(V, Box<[u32]>)>,
+}
+
+impl<V> Load<V> {
+    pub(super) fn new(key: &[u8], stale: Option<(V, Box<[u32]>)>) -> Self {
+        Self { key: key.into(), stale }
+    }
+
+    /// Returns the key.
+    #[must_use]
+    pub const fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// Returns the key as text, with invalid UTF-8 replaced by U+FFFD.
+    #[must_use]
+    pub fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.key)
+    }
+
+    /// Returns the cached value that this load will replace, if any.
+    ///
+    /// Use it for a conditional request, such as one with an HTTP `If-None-Match` header.
+    #[must_use]
+    pub const fn stale(&self) -> Option<&V> {
+        match &self.stale {
+            Some((value, _)) => Some(value),
+            None => None,
+        }
+    }
+
+    /// Returns an answer that renews the cached value, or `None` if there is no cached value.
+    ///
+    /// Use it when the source reports no change. The value becomes fresh and keeps its tags. It
+    /// does not keep a custom time to live; set that again with [`Answer::ttl`].
+    #[doc(alias("revalidate", "not_modified"))]
+    #[must_use]
+    pub fn unchanged(self) -> Option<Answer<V>> {
+        self.stale.map(|(value, tags)| Answer { value, kept: Kept::Tagged(tags, None) })
+    }
+}
+
+/// A loaded value with instructions for caching it.
+///
+/// Use `Answer::from(value)` to cache a value with the cache's settings.
+#[derive(Clone, Debug)]
+pub struct Answer<V> {
+    pub(super) value: V,
+    pub(super) kept: Kept,
+}
+
+impl<V> Answer<V> {
+    /// Creates an answer with its own time to live, tags or leases.
+    pub const fn with_options(value: V, options: EntryOptions) -> Self {
+        Self { value, kept: Kept::As(options) }
+    }
+
+    /// Sets the time to live of the value, unless the answer already has one.
+    #[must_use]
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { kept: self.kept.or_ttl(ttl), ..self }
+    }
+
+    /// For the cache.
+    pub(crate) fn brought(self) -> Brought<V, Kept> {
+        Brought { value: self.value, options: self.kept }
+    }
+
+    /// Creates an answer that is returned to the waiting callers but not cached.
+    pub const fn not_stored(value: V) -> Self {
+        Self { value, kept: Kept::Not }
+    }
+}
+
+impl<V> From<V> for Answer<V> {
+    fn from(value: V) -> Self {
+        Self { value, kept: Kept::default() }
+    }
+}
+
+/// Why a load has brought nothing.
+#[derive(Clone, Debug)]
+pub(super) enum Fault {
+    Source(Arc<dyn Error + Send + Sync>),
+    TimedOut(Duration),
+    Busy(Duration),
+    Panicked,
+    /// The loader has answered for fewer keys than it was asked for, or its runtime has ended.
+    NoAnswer,
+}
+
+pub(super) type Answered<V> = Result<Answer<V>, Fault>;
+pub(super) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A loader of any type.
+pub(super) trait AnyLoader<V>: Send + Sync {
+    fn load(&self, load: Load<V>) -> BoxFuture<'_, Answered<V>>;
+    fn load_many(&self, loads: Vec<Load<V>>) -> BoxFuture<'_, Vec<Answered<V>>>;
+    /// How many keys that takes, at least 1.
+    fn batch(&self) -> usize;
+}
+
+impl<V: Send + 'static, T: Loader<V>> AnyLoader<V> for T {
+    fn load(&self, load: Load<V>) -> BoxFuture<'_, Answered<V>> {
+        Box::pin(async move { Loader::load(self, load).await.map_err(failed) })
+    }
+
+    fn load_many(&self, loads: Vec<Load<V>>) -> BoxFuture<'_, Vec<Answered<V>>> {
+        Box::pin(async move {
+            let answers = Loader::load_many(self, loads).await.into_iter();
+            answers.map(|answer| answer.map_err(failed)).collect()
+        })
+    }
+
+    fn batch(&self) -> usize {
+        T::BATCH.max(1)
+    }
+}
+
+fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Fault {
+    Fault::Source(error.into().into())
+}
+
+impl<V> fmt::Debug for dyn AnyLoader<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Loader")
+    }
+}

@@ -1,0 +1,134 @@
+//! Counters and events for the outcomes of acknowledgement waits.
+//!
+//! Events go through a bounded broadcast channel, so a slow subscriber never blocks the event loop.
+
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::RecvError;
+use weft_cache::sync::woken;
+
+/// Events kept for readers that are slow.
+const EVENTS_MAX: usize = 1_024;
+
+/// How waiting for acknowledgements ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AckResult {
+    /// As many as were wanted came in time.
+    Met,
+    /// They did not.
+    Unconfirmed,
+    /// Whoever waited has given up.
+    Abandoned,
+    /// It was refused before anything was published.
+    Refused,
+    /// A peer that was missing has confirmed after all.
+    Late,
+}
+
+impl AckResult {
+    pub(crate) const ALL: [(Self, &'static str); 5] = [
+        (Self::Met, "met"),
+        (Self::Unconfirmed, "unconfirmed"),
+        (Self::Abandoned, "abandoned"),
+        (Self::Refused, "refused"),
+        (Self::Late, "late"),
+    ];
+}
+
+/// A report of a missing or late acknowledgement, from [`AckEvents`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AckEvent {
+    /// A wait timed out before these peers acknowledged the record.
+    Unconfirmed {
+        /// The publisher's generation, which identifies one run of its process.
+        boot: u64,
+        /// The record's sequence number.
+        seq: u64,
+        /// The names of the peers that had not acknowledged it.
+        missing: Vec<String>,
+    },
+    /// A peer acknowledged the record after the wait had timed out.
+    Late {
+        /// The publisher's generation, which identifies one run of its process.
+        boot: u64,
+        /// The record's sequence number.
+        seq: u64,
+        /// The name of the acknowledging peer.
+        peer: String,
+        /// The time from the start of the wait to the acknowledgement.
+        after: Duration,
+    },
+    /// The subscriber fell behind and missed this many events.
+    Lagged(u64),
+}
+
+/// Counts of acknowledgements, and the last events for those who watch them.
+pub(crate) struct AckLog {
+    /// Callers who wait.
+    pub(super) waiting: AtomicUsize,
+    counts: [AtomicU64; AckResult::ALL.len()],
+    events: broadcast::Sender<AckEvent>,
+}
+
+impl Default for AckLog {
+    fn default() -> Self {
+        let events = broadcast::Sender::new(EVENTS_MAX);
+        Self { waiting: AtomicUsize::new(0), counts: Default::default(), events }
+    }
+}
+
+impl AckLog {
+    pub(crate) fn count(&self, result: AckResult) {
+        self.counts[result as usize].fetch_add(1, Relaxed);
+    }
+
+    /// Tells readers, if there are any.
+    pub(crate) fn tell(&self, event: impl FnOnce() -> AckEvent) {
+        if self.events.receiver_count() > 0 {
+            let _ = self.events.send(event());
+        }
+    }
+
+    /// Callers who wait, and how often waiting ended how.
+    pub(crate) fn counts(&self) -> (u64, Vec<(&'static str, u64)>) {
+        let count = |(result, name)| (name, self.counts[result as usize].load(Relaxed));
+        (self.waiting.load(Relaxed) as u64, AckResult::ALL.into_iter().map(count).collect())
+    }
+
+    pub(crate) fn events(&self) -> AckEvents {
+        AckEvents { events: self.events.subscribe() }
+    }
+}
+
+impl fmt::Debug for AckLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AckLog").field("waiting", &self.waiting).finish_non_exhaustive()
+    }
+}
+
+/// A subscription to missing and late acknowledgements.
+///
+/// Returned by [`Mesh::ack_events`](crate::Mesh::ack_events). It buffers 1,024 events; a subscriber
+/// that falls further behind receives [`AckEvent::Lagged`].
+#[derive(Debug)]
+pub struct AckEvents {
+    events: broadcast::Receiver<AckEvent>,
+}
+
+impl AckEvents {
+    /// Waits for the next event. Returns `None` once all handles to the mesh have been dropped.
+    ///
+    /// This method is cancel safe.
+    pub async fn next(&mut self) -> Option<AckEvent> {
+        match woken(self.events.recv()).await {
+            Ok(event) => Some(event),
+            Err(RecvError::Lagged(missed)) => Some(AckEvent::Lagged(missed)),
+            Err(RecvError::Closed) => None,
+        }
+    }
+}

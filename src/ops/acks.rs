@@ -1,0 +1,425 @@
+//! Acknowledgements: waits until other peers have applied the records that this peer published.
+//!
+//! This file holds the caller's side. A requirement that the live members cannot meet is rejected
+//! before anything is published. `ack_service` tracks the acknowledgements in the event loop.
+
+use std::fmt;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, poll_immediate, select};
+use thiserror::Error;
+use tokio::sync::oneshot;
+use weft_proto::id::{Label, PeerId, PeerName, Seq};
+use weft_proto::wire::note::{Priority, Targets};
+
+use super::invalidate::Refusal;
+use crate::mailbox::{AckPlace, AckResult, Request, TokenRequests};
+use crate::registry::Registry;
+use crate::types::PublishError;
+use weft_cache::TimeSource;
+use weft_cache::sync::woken;
+
+/// Unless the caller says otherwise.
+const PATIENCE_DEFAULT: Duration = Duration::from_secs(30);
+/// Whatever the caller says.
+const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// Who has to have confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    /// So many peers; `None` for every member that is live when the record is numbered.
+    pub(crate) peers: Option<usize>,
+    /// In so many zones.
+    pub(crate) zones: usize,
+}
+
+/// What the loop is asked.
+#[derive(Debug)]
+pub(crate) struct AckRequest {
+    /// When it is enough.
+    pub(crate) wanted: Wanted,
+    /// Who counts; all, if there are none.
+    pub(crate) targets: Option<Arc<Targets>>,
+    /// The record, by the boot and the number of its stream; `None` for the last that was queued.
+    pub(crate) record: Option<(u64, Seq)>,
+    /// With a high one, only what went ahead is waited for.
+    pub(crate) priority: Priority,
+    /// From when the record is numbered.
+    pub(crate) patience: Duration,
+    /// Whether the record itself asks for confirmations.
+    pub(crate) is_urgent: bool,
+    /// Dropped when there can't be an answer any more.
+    pub(crate) answer: oneshot::Sender<AckReport>,
+    /// Held until nobody waits.
+    pub(crate) place: AckPlace,
+}
+
+/// A member, as far as it takes to know who can be named, and who can confirm.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KnownMember {
+    pub(crate) id: PeerId,
+    pub(crate) zone: Label,
+    pub(crate) is_own: bool,
+    /// Whether it is live, and another than this peer.
+    pub(crate) confirms: bool,
+}
+
+/// Boxed: who waits for a round trip does not mind.
+type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A builder that waits until other peers have applied an invalidation or earlier records.
+///
+/// Created by [`Invalidate::acked`](crate::Invalidate::acked), [`Mesh::acked`](crate::Mesh::acked)
+/// and their `acked_by_all` variants. Awaiting it returns [`Acks`]. The default
+/// [timeout](Self::timeout) is 30 seconds.
+///
+/// A peer counts once it has applied the record, or has flushed every entry that the record could
+/// affect. Either way, it no longer returns the invalidated values. A peer that fails after it
+/// acknowledged still counts.
+///
+/// If a name conflict forced this process to take a new name or generation, only records published
+/// since then are covered. Until there is one, the wait fails with [`AckError::Interrupted`].
+///
+/// ```no_run
+/// # async fn example(users: weft::Cache<String>) -> Result<(), weft::AckError> {
+/// let acks = users.invalidate("ann").acked(2).zones(2).await?;
+/// println!("{} acknowledged first, after {:?}", acks.by[0].peer, acks.by[0].after);
+/// # Ok(()) }
+/// ```
+///
+/// # Dropping and cancellation
+///
+/// If it was created from an [`Invalidate`](crate::Invalidate) and is dropped unfinished, the
+/// invalidation still takes effect and only the wait is abandoned. Dropping it publishes nothing
+/// if:
+///
+/// - [`cancel_on_drop`](crate::Invalidate::cancel_on_drop) was called on the invalidation, or
+/// - [`check`](Self::check) or `.await` returned an error that means nothing was published.
+///
+/// # Errors
+///
+/// Awaiting it fails with an [`AckError`]. After [`AckError::Unconfirmed`] and
+/// [`AckError::Interrupted`] the record has been published and is not rolled back. The other
+/// errors mean that the call published nothing, except for [`PublishError::Incomplete`], which
+/// says how many of several keys were published.
+#[doc(alias("acknowledgement", "quorum"))]
+#[must_use = "await it to wait for acknowledgements; dropping it does not cancel an invalidation"]
+pub struct Acked<'a> {
+    publish: Option<Boxed<'a, Result<(), PublishError>>>,
+    /// Keeps `publish` from taking effect on drop after an error said that nothing was published.
+    refusal: Refusal,
+    requests: Arc<TokenRequests>,
+    time: TimeSource,
+    wanted: Wanted,
+    targets: Option<Arc<Targets>>,
+    priority: Priority,
+    patience: Duration,
+}
+
+impl<'a> Acked<'a> {
+    /// For everything that was published before.
+    pub(crate) fn new(registry: &Registry, peers: Option<usize>) -> Self {
+        Self {
+            publish: None,
+            refusal: Refusal::default(),
+            requests: Arc::clone(registry.token_requests()),
+            time: registry.time(),
+            wanted: Wanted { peers, zones: 0 },
+            targets: None,
+            priority: Priority::Normal,
+            patience: PATIENCE_DEFAULT,
+        }
+    }
+
+    /// For what `publish` publishes, by those whom it concerns.
+    pub(super) fn of(
+        self,
+        publish: Boxed<'a, Result<(), PublishError>>,
+        refusal: Refusal,
+        targets: Option<Arc<Targets>>,
+        priority: Priority,
+    ) -> Self {
+        Self { publish: Some(publish), refusal, targets, priority, ..self }
+    }
+
+    /// Requires the acknowledgements to come from at least `zones` different zones.
+    ///
+    /// This applies in addition to the number of peers. A peer without a zone does not count
+    /// towards it. The default is 0.
+    pub const fn zones(mut self, zones: usize) -> Self {
+        self.wanted.zones = zones;
+        self
+    }
+
+    /// Sets how long to wait for acknowledgements. The default is 30 seconds, and values above one
+    /// hour are treated as one hour.
+    ///
+    /// The timeout starts when the record gets its sequence number. On expiry the call fails with
+    /// [`AckError::Unconfirmed`], which lists the missing peers. The record is not rolled back and
+    /// is still delivered to them. A zero timeout fails with [`AckError::ZeroTimeout`].
+    ///
+    /// The same limit applies separately to the wait for capacity in the publish queue. If that
+    /// expires, the call publishes no further keys. It fails with [`PublishError::Backpressure`] if
+    /// it has published none, and otherwise with [`PublishError::Incomplete`].
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.patience = timeout;
+        self
+    }
+
+    /// Checks that the live members can meet the requirement, without publishing anything.
+    ///
+    /// Awaiting performs the same check first. If this method returns an error, dropping the
+    /// builder discards its invalidation. If it succeeds, [dropping](Acked) still invalidates.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AckError::TooFewPeers`], [`AckError::TooFewZones`] or [`AckError::ZeroTimeout`].
+    pub fn check(&self) -> Result<(), AckError> {
+        self.refusal.follow(self.check_wanted())
+    }
+
+    fn check_wanted(&self) -> Result<(), AckError> {
+        if self.patience.is_zero() {
+            return Err(AckError::ZeroTimeout);
+        }
+        let (live, zones) = self.requests.who_confirms(self.targets.as_deref());
+        // Of all that are live: where others are expected, nobody is not everybody.
+        let wanted = self.wanted.peers.unwrap_or_else(|| usize::from(self.requests.has_loop()));
+        if wanted > live {
+            return Err(AckError::TooFewPeers { wanted, live });
+        }
+        if self.wanted.zones > zones.len() {
+            let live = zones.iter().map(ToString::to_string).collect();
+            return Err(AckError::TooFewZones { wanted: self.wanted.zones, live });
+        }
+        Ok(())
+    }
+
+    async fn run(self) -> Result<Acks, AckError> {
+        let place = self.check().and_then(|()| self.requests.place_for_ack());
+        let place = place.inspect_err(|_| {
+            self.refusal.set();
+            self.requests.ack_log().count(AckResult::Refused);
+        })?;
+        let Self { publish, refusal, requests, time, wanted, targets, priority, patience } = self;
+        let patience = patience.min(PATIENCE_MAX);
+        let is_urgent = publish.is_some();
+        if let Some(mut publish) = publish {
+            match poll_immediate(&mut publish).await {
+                Some(published) => published?,
+                // There is no room. Nobody else has a timer here that would need no runtime.
+                None => match select(publish, pin!(requests.sleep(&time, patience))).await {
+                    Either::Left((published, _)) => published?,
+                    Either::Right((_, _publish)) => return Err(refusal.time_out().into()),
+                },
+            }
+        }
+        if !requests.has_loop() {
+            return Ok(Acks::default()); // in a mesh of one all peers have it
+        }
+        let (answer, report) = oneshot::channel();
+        let record = None;
+        let request =
+            AckRequest { wanted, targets, record, priority, patience, is_urgent, answer, place };
+        if !requests.ask(Request::Ack(request)) {
+            return Err(AckError::Interrupted);
+        }
+        let report = woken(report).await.map_err(|_| AckError::Interrupted)?;
+        let is_met = report.is_met;
+        let (acks, missing) = report.told();
+        if is_met { Ok(acks) } else { Err(AckError::Unconfirmed { acks, missing }) }
+    }
+}
+
+/// Who has applied a record by now, and who has not.
+///
+/// # Errors
+/// [`AckError::Interrupted`] when this peer's stream has another boot, [`AckError::TooMany`].
+pub(crate) async fn acks_of(
+    requests: &TokenRequests,
+    boot: u64,
+    seq: u64,
+) -> Result<(Acks, Vec<Missing>), AckError> {
+    let place = requests.place_for_ack()?;
+    let (answer, report) = oneshot::channel();
+    // More than there can be, in no time: so the answer is who there is.
+    let wanted = Wanted { peers: Some(usize::MAX), zones: 0 };
+    let (record, patience) = (Some((boot, Seq(seq))), Duration::ZERO);
+    // It waits for nothing that is queued.
+    let (targets, priority, is_urgent) = (None, Priority::High, false);
+    let request =
+        AckRequest { wanted, targets, record, priority, patience, is_urgent, answer, place };
+    if !requests.ask(Request::Ack(request)) {
+        return Err(AckError::Interrupted);
+    }
+    Ok(woken(report).await.map_err(|_| AckError::Interrupted)?.told())
+}
+
+impl<'a> IntoFuture for Acked<'a> {
+    type Output = Result<Acks, AckError>;
+    type IntoFuture = Boxed<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl fmt::Debug for Acked<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { wanted, patience, .. } = self;
+        f.debug_struct("Acked")
+            .field("wanted", wanted)
+            .field("timeout", patience)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What the loop answers.
+#[derive(Debug)]
+pub(crate) struct AckReport {
+    pub(crate) boot: u64,
+    pub(crate) seq: u64,
+    /// Names, zones, and after how long.
+    pub(crate) by: Vec<(PeerName, Label, Duration)>,
+    /// Names, and whether they are live.
+    pub(crate) missing: Vec<(PeerName, bool)>,
+    pub(crate) is_met: bool,
+}
+
+impl AckReport {
+    fn told(self) -> (Acks, Vec<Missing>) {
+        let ack = |(peer, zone, after): (PeerName, Label, Duration)| Ack {
+            peer: peer.to_string(),
+            zone: zone.to_string(),
+            after,
+        };
+        let missed =
+            |(peer, is_live): (PeerName, bool)| Missing { peer: peer.to_string(), is_live };
+        let acks =
+            Acks { boot: self.boot, seq: self.seq, by: self.by.into_iter().map(ack).collect() };
+        (acks, self.missing.into_iter().map(missed).collect())
+    }
+}
+
+/// The acknowledgements received for a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Acks {
+    /// The generation of the publishing peer.
+    #[doc(alias = "generation")]
+    pub boot: u64,
+    /// The sequence number up to which the peers have applied the publisher's stream.
+    ///
+    /// This is the record's own number, or a higher one if other records were published
+    /// concurrently.
+    pub seq: u64,
+    /// The peers that have acknowledged the record, in order of arrival.
+    pub by: Vec<Ack>,
+}
+
+/// One peer's acknowledgement of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ack {
+    /// The peer's name.
+    pub peer: String,
+    /// The peer's zone, or an empty string if it has none.
+    pub zone: String,
+    /// The time from when the record got its sequence number until the acknowledgement arrived.
+    pub after: Duration,
+}
+
+/// A member that was live when the wait began but did not acknowledge in time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Missing {
+    /// The peer's name.
+    pub peer: String,
+    /// Whether the peer is still live. If so, it is slow or its acknowledgements are being lost.
+    pub is_live: bool,
+}
+
+/// An error returned when waiting for acknowledgements.
+///
+/// Only [`Unconfirmed`](Self::Unconfirmed), [`Interrupted`](Self::Interrupted) and
+/// [`PublishError::Incomplete`] occur after publishing.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum AckError {
+    /// The invalidation could not be published. Nothing was changed, unless the error is
+    /// [`PublishError::Incomplete`].
+    #[error(transparent)]
+    Publish(#[from] PublishError),
+    /// Fewer other peers are live than must acknowledge. Nothing was published.
+    #[error("not enough live peers to acknowledge: {wanted} required, {live} live")]
+    TooFewPeers {
+        /// The number of acknowledgements required.
+        wanted: usize,
+        /// The number of other live peers. For a targeted invalidation, only targets count.
+        live: usize,
+    },
+    /// The other live peers span fewer zones than required. Nothing was published.
+    #[error(
+        "not enough zones to acknowledge: {wanted} required, {} with live peers [{}]",
+        live.len(),
+        live.join(", ")
+    )]
+    TooFewZones {
+        /// The number of zones required.
+        wanted: usize,
+        /// The zones that have a live peer other than this one.
+        live: Vec<String>,
+    },
+    /// The timeout is zero. Nothing was published.
+    #[error("the acknowledgement timeout must be greater than zero")]
+    ZeroTimeout,
+    /// The limit of 4,096 concurrent waits on this peer was reached. Nothing was published.
+    #[error("too many calls are waiting for acknowledgements (limit {max}); try again later")]
+    TooMany {
+        /// The maximum number of concurrent waits.
+        max: usize,
+    },
+    /// The timeout expired before enough peers acknowledged.
+    ///
+    /// The record was published and applied on this peer. It is not rolled back, and delivery to
+    /// the other peers continues.
+    #[error(
+        "published, but timed out waiting for acknowledgements: {} received; missing: {}",
+        acks.by.len(),
+        Names(missing)
+    )]
+    Unconfirmed {
+        /// The acknowledgements that arrived in time.
+        acks: Acks,
+        /// The peers that did not acknowledge in time.
+        missing: Vec<Missing>,
+    },
+    /// The record was published, but this peer left the mesh or had to change its name before
+    /// enough peers acknowledged.
+    #[error(
+        "published, but this peer left the mesh or changed its name before enough peers \
+         acknowledged"
+    )]
+    Interrupted,
+}
+
+/// Names for a message.
+struct Names<'a>(&'a [Missing]);
+
+impl fmt::Display for Names<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const SHOWN: usize = 8;
+        for (at, missing) in self.0.iter().take(SHOWN).enumerate() {
+            let (comma, down) =
+                (if at > 0 { ", " } else { "" }, if missing.is_live { "" } else { " (down)" });
+            write!(f, "{comma}{}{down}", missing.peer)?;
+        }
+        match self.0.len().saturating_sub(SHOWN) {
+            0 if self.0.is_empty() => f.write_str("no known peer"),
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}

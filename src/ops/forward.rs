@@ -1,0 +1,103 @@
+//! Republishes records imported from another region.
+//!
+//! Each record is applied to the local caches and then queued, unchanged, for this region's peers.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use weft_proto::wire::push::PushRecord;
+use weft_proto::wire::record::RecordKind;
+use weft_proto::wire::value::{ValueChange, ValueRecord};
+
+use crate::publish::{Call, Outgoing, Portion, Publisher, Publishing, Room};
+use crate::registry::{AnyCache, Changing, Invalidation, Registry};
+use crate::types::PublishError;
+
+/// See [`pass_on`].
+pub(crate) struct PassOn<'a> {
+    registry: &'a Registry,
+    publisher: &'a Publisher,
+    records: VecDeque<Outgoing>,
+}
+
+/// Publishes records in their order, and waits while the queue is full.
+///
+/// # Errors
+/// [`PublishError::Closed`]; the first ones may be published.
+pub(crate) fn pass_on<'a>(
+    registry: &'a Registry,
+    publisher: &'a Publisher,
+    records: Vec<Outgoing>,
+) -> Publishing<PassOn<'a>> {
+    Publishing::new(PassOn { registry, publisher, records: records.into() })
+}
+
+impl Call for PassOn<'_> {
+    type Done = ();
+
+    fn attempt(&mut self, _: Portion) -> Result<(), PublishError> {
+        let mut open: Option<(&str, Option<Arc<dyn AnyCache>>)> = None;
+        let mut done = 0;
+        let mut result = Ok(());
+        for record in &self.records {
+            let name = record.namespace.as_str();
+            if open.as_ref().is_none_or(|(held, _)| *held != name) {
+                open = Some((name, self.registry.cache_named(name)));
+            }
+            let cache = open.as_ref().and_then(|(_, cache)| cache.as_ref());
+            let _changing = cache.map(|cache| Changing::begin(&**cache));
+            let slots = match self.publisher.try_reserve(record.keys(), record.priority()) {
+                Ok(slots) => slots,
+                Err(error) => {
+                    result = Err(error);
+                    break;
+                }
+            };
+            match cache {
+                // It only passes through this region.
+                _ if record.note.as_ref().is_some_and(|note| note.targets.is_some()) => {}
+                Some(cache) => drop_here(cache, record),
+                None => self.registry.resumption().unheard_of(name),
+            }
+            if let Some(mut slots) = slots {
+                slots.push(record.clone());
+            }
+            done += 1;
+        }
+        drop(open);
+        self.records.drain(..done);
+        result
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.publisher.room()
+    }
+}
+
+/// Does what other peers will.
+fn drop_here(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
+    let Outgoing { kind, hash, text, note, others, .. } = record;
+    let soft = note.as_ref().is_some_and(|note| note.soft);
+    match kind {
+        RecordKind::Key if others.is_empty() => {
+            cache.apply_as(soft, Invalidation::Keys(&[hash.0]));
+        }
+        RecordKind::Key => {
+            let others = others.iter().map(|(hash, _)| hash.0);
+            let hashes: Vec<u64> = std::iter::once(hash.0).chain(others).collect();
+            cache.apply_as(soft, Invalidation::Group(&hashes));
+        }
+        RecordKind::Cascade => cache.apply_as(soft, Invalidation::Cascade(*hash)),
+        RecordKind::Value => {
+            let value = text.as_deref().and_then(ValueRecord::read);
+            let is_of_one = value.is_some_and(|value| value.change != ValueChange::Clear);
+            let keys = [hash.0];
+            cache.apply(if is_of_one { Invalidation::Keys(&keys) } else { Invalidation::ALL });
+        }
+        RecordKind::Push => match text.as_deref().and_then(PushRecord::read) {
+            Some(push) => Arc::clone(cache).push(*hash, &push),
+            None => cache.apply(Invalidation::ALL),
+        },
+        kind => cache.apply_text(soft, *kind, text.as_deref().unwrap_or_default()),
+    }
+}

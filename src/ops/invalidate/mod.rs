@@ -1,0 +1,360 @@
+//! The [`Invalidate`] builder: invalidation of keys, tags, prefixes, patterns and namespaces.
+//!
+//! This file holds the public API. `request` applies and publishes an invalidation, and `dropped`
+//! completes one that the application dropped unfinished.
+
+mod dropped;
+mod request;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use weft_proto::id::{Label, PeerName};
+use weft_proto::wire::note::Priority;
+use weft_proto::wire::record::RecordKind;
+
+pub(crate) use self::dropped::Refusal;
+pub(crate) use self::request::{Named, Target};
+use self::request::{Request, Text, What};
+use super::acks::Acked;
+use crate::mailbox::ConsistencyToken;
+use crate::publish::{Call, Portion, Publishing, Room};
+use crate::types::PublishError;
+
+/// A builder that invalidates cached values on this peer and on every other peer.
+///
+/// Created by [`Cache::invalidate`](crate::Cache::invalidate) and the related methods. Loads and
+/// writes of the affected keys that are in flight, on any peer, are not stored.
+///
+/// Finish the builder in one of these ways, which differ when the publish queue is full:
+///
+/// | Call | Behaviour |
+/// | --- | --- |
+/// | `.await` | Waits for queue capacity without blocking a thread. Works on any executor. |
+/// | [`.try_now()`](Self::try_now) | Fails instead of waiting. |
+/// | [`.blocking()`](Self::blocking) | Blocks the thread. For synchronous code. |
+/// | [`.token()`](Self::token)`.await` | Waits, then returns a [`ConsistencyToken`]. |
+/// | [`.acked(n)`](Self::acked)`.await` | Also waits until `n` other peers have applied it. |
+/// | `.wait(&regions, stage).await` | Also waits for other regions (feature `regions`). |
+/// | [`.local()`](Self::local) | Invalidates on this peer only, and never waits. |
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let mesh = weft::Mesh::standalone("shop").start().await?;
+/// let users = mesh.cache::<String>("users")?;
+/// users.invalidate("ann").await?;
+/// users.invalidate_keys(["ann", "bob"]).try_now()?;
+/// users.invalidate_tag("staff").reason("roles changed").await?;
+/// users.invalidate_all().blocking()?;
+/// # Ok(()) }
+/// ```
+///
+/// # Dropping and cancellation
+///
+/// An invalidation that is dropped unfinished still takes effect, as a dropped
+/// [`Write`](crate::Write) does. This covers `let _ = cache.invalidate(key);` and a future that is
+/// cancelled while it waits. Errors are then logged, because they cannot be returned. Use
+/// [`cancel_on_drop`](Self::cancel_on_drop) to opt out.
+///
+/// If the publish queue is full, the drop uses a reserve of up to 1,024 records, at normal
+/// priority. If the reserve is full too, or 32 MiB of keys are queued, it invalidates the whole
+/// namespace instead, on every peer and in every region, regardless of its options and scope. It
+/// blocks the thread only if 256 other namespaces are already waiting for such a flush.
+///
+/// # Errors
+///
+/// Every way of finishing can fail with [`PublishError::KeyTooLong`], [`PublishError::TagLength`],
+/// [`PublishError::Pattern`], [`PublishError::Cascade`], [`PublishError::ReasonTooLong`],
+/// [`PublishError::UnknownTarget`], [`PublishError::TooManyTargets`] or
+/// [`PublishError::Namespace`]. All but `local` fail with [`PublishError::Closed`] after the peer
+/// has left the mesh. A call that fails with one of these changes nothing. If the peer leaves after
+/// the first of several keys were invalidated, the error is [`PublishError::Incomplete`].
+#[must_use = "await it, or call `try_now` or `blocking`, to get errors and backpressure"]
+pub struct Invalidate<'a, K = &'static str> {
+    request: Request<'a>,
+    /// The request owns a copy of the keys, so that dropping it needs no bound on `K` and runs no
+    /// application code.
+    keys: PhantomData<K>,
+}
+
+impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
+    #[inline]
+    fn new(target: Target<'a>, what: What) -> Self {
+        Self { request: Request::new(target, what), keys: PhantomData }
+    }
+
+    #[inline]
+    pub(crate) fn key(target: Target<'a>, key: K) -> Self {
+        Self::new(target, What::Key(Text::from_slice(key.as_ref())))
+    }
+
+    pub(crate) fn keys(target: Target<'a>, keys: Vec<K>) -> Self {
+        let keys = keys.iter().map(|key| Text::from_slice(key.as_ref())).collect();
+        Self::new(target, What::Keys(0, keys))
+    }
+
+    pub(crate) fn tag(target: Target<'a>, tag: K) -> Self {
+        Self::broad(target, RecordKind::Tag, &tag)
+    }
+
+    pub(crate) fn prefix(target: Target<'a>, prefix: K) -> Self {
+        Self::broad(target, RecordKind::Prefix, &prefix)
+    }
+
+    pub(crate) fn pattern(target: Target<'a>, pattern: K) -> Self {
+        Self::broad(target, RecordKind::Pattern, &pattern)
+    }
+
+    fn broad(target: Target<'a>, kind: RecordKind, text: &K) -> Self {
+        Self::new(target, What::Broad(kind, Some(Text::from_slice(text.as_ref()))))
+    }
+
+    /// Attaches a reason of at most 128 bytes, which [watchers](crate::Mesh::watch) on every peer
+    /// can read.
+    pub fn reason(mut self, reason: impl AsRef<str>) -> Self {
+        let reason = reason.as_ref();
+        if !reason.is_empty() {
+            self.request.options.note().reason = Some(reason.into());
+        }
+        self
+    }
+
+    /// Marks the values as stale instead of removing them, in caches that keep stale values.
+    ///
+    /// [`Cache::get_or_load_stale`](crate::Cache::get_or_load_stale) returns such a value while it
+    /// is reloaded. Other caches remove it as usual. Use this for changes that may be seen late,
+    /// so that a broad invalidation does not overload the source.
+    #[doc(alias = "stale-while-revalidate")]
+    pub fn soft(mut self) -> Self {
+        self.request.options.note().soft = true;
+        self
+    }
+
+    /// Sets the priority in the publish queue. The default is [`Priority::Normal`].
+    ///
+    /// High-priority records have their own queue of 1,024 records, so they overtake waiting
+    /// records and are accepted while the normal queue is full. Priority has no effect once a
+    /// record has its sequence number.
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.request.options.set_priority(priority);
+        self
+    }
+
+    /// Restricts the invalidation to this peer, the named peers and any
+    /// [named zones](Self::only_zones).
+    ///
+    /// At most 32 targets can be named. A peer that is down applies it when it returns.
+    pub fn only_peers<P: AsRef<str>>(mut self, peers: impl IntoIterator<Item = P>) -> Self {
+        let requests = Arc::clone(self.request.target.registry.token_requests());
+        let options = &mut self.request.options;
+        for peer in peers {
+            let peer = peer.as_ref();
+            match PeerName::new(peer).ok().map(|name| name.id()) {
+                Some(id) if requests.knows_peer(id) => options.targets().peers.push(id),
+                _ => options.reject(PublishError::UnknownTarget { name: peer.into() }),
+            }
+        }
+        self
+    }
+
+    /// Restricts the invalidation to this peer and the peers in the named zones. See
+    /// [`only_peers`](Self::only_peers).
+    pub fn only_zones<Z: AsRef<str>>(mut self, zones: impl IntoIterator<Item = Z>) -> Self {
+        let requests = Arc::clone(self.request.target.registry.token_requests());
+        let options = &mut self.request.options;
+        for zone in zones {
+            let zone = zone.as_ref();
+            match Label::new(zone) {
+                Ok(label) if requests.knows_zone(&label) => options.targets().zones.push(label),
+                _ => options.reject(PublishError::UnknownTarget { name: zone.into() }),
+            }
+        }
+        self
+    }
+
+    /// Restricts the invalidation to this region and at most 32 named ones.
+    ///
+    /// It reaches only regions to which [gateways](crate::MeshBuilder::separate_regions) forward
+    /// the namespace. With an empty list it stays in this region. By default the
+    /// [scope](crate::Scope) of each key decides. Regions that are not named relay the record
+    /// without applying it. An invalid name fails with [`PublishError::InvalidRegion`].
+    pub fn only_regions<R: AsRef<str>>(mut self, regions: impl IntoIterator<Item = R>) -> Self {
+        let mut labels = Vec::new();
+        for region in regions {
+            match Label::new(region.as_ref()) {
+                Ok(label) if !label.as_str().is_empty() => labels.push(label),
+                _ => {
+                    let name = region.as_ref().into();
+                    self.request.options.reject(PublishError::InvalidRegion { name });
+                }
+            }
+        }
+        self.request.options.note().regions = Some(labels.into());
+        self
+    }
+
+    /// Also invalidates, on every peer, the values stored with
+    /// [`EntryOptions::depends_on`](crate::EntryOptions::depends_on) one of the keys.
+    ///
+    /// Dependencies are not transitive. No peer knows which keys a tag, prefix or pattern covers,
+    /// so those fail with [`PublishError::Cascade`].
+    pub const fn cascade(mut self) -> Self {
+        self.request.options.cascade = true;
+        self
+    }
+
+    /// Makes the invalidation do nothing more if it is dropped unfinished.
+    ///
+    /// Use this to validate several invalidations with [`check`](Self::check) before publishing
+    /// any, or when a timeout should abandon the invalidation.
+    pub fn cancel_on_drop(mut self) -> Self {
+        self.request.publishes_on_drop = false;
+        self
+    }
+
+    /// Waits until `peers` other peers have applied the invalidation.
+    ///
+    /// [`Acked`] sets the required zones and the timeout. If too few peers are live, the call fails
+    /// before it invalidates anything. If peers or zones are named, only those count.
+    pub fn acked(self, peers: usize) -> Acked<'a>
+    where
+        K: Send + 'a,
+    {
+        self.urgent(Some(peers))
+    }
+
+    /// Like [`acked`](Self::acked), but waits for every member that is live when the record gets
+    /// its sequence number.
+    pub fn acked_by_all(self) -> Acked<'a>
+    where
+        K: Send + 'a,
+    {
+        self.urgent(None)
+    }
+
+    fn urgent(mut self, peers: Option<usize>) -> Acked<'a>
+    where
+        K: Send + 'a,
+    {
+        let options = &mut self.request.options;
+        options.note().urgent = true;
+        let (targets, priority) = (options.note().targets.clone(), options.priority());
+        let acked = Acked::new(self.request.target.registry, peers);
+        let refusal = self.refusal();
+        acked.of(Box::pin(self.into_future()), refusal, targets, priority)
+    }
+
+    /// Returns the flag through which a wrapping call cancels this invalidation.
+    pub(crate) fn refusal(&mut self) -> Refusal {
+        self.request.refusal.get_or_insert_default().clone()
+    }
+
+    /// Validates the keys and options without invalidating anything.
+    ///
+    /// A valid invalidation still takes effect when it is dropped, unless
+    /// [`cancel_on_drop`](Self::cancel_on_drop) was called.
+    ///
+    /// # Errors
+    ///
+    /// See [`Invalidate`].
+    pub fn check(&self) -> Result<(), PublishError> {
+        self.request.check()
+    }
+
+    /// Invalidates on this peer only, and publishes nothing.
+    ///
+    /// # Errors
+    ///
+    /// See [`Invalidate`].
+    pub fn local(mut self) -> Result<(), PublishError> {
+        self.request.publishes_on_drop = false;
+        self.request.apply_locally()
+    }
+
+    /// Invalidates without waiting for queue capacity.
+    ///
+    /// # Errors
+    ///
+    /// See [`Invalidate`]. Also fails with [`PublishError::Backpressure`], and changes nothing, if
+    /// the publish queue cannot take a record for every key.
+    pub fn try_now(mut self) -> Result<(), PublishError> {
+        self.request.publishes_on_drop = false;
+        self.request.attempt(Portion::Whole)
+    }
+
+    /// Invalidates, blocking the thread while the publish queue is full.
+    ///
+    /// Do not call this from asynchronous code: it would stall every task on the thread.
+    ///
+    /// # Errors
+    ///
+    /// See [`Invalidate`].
+    pub fn blocking(self) -> Result<(), PublishError> {
+        self.block()
+    }
+
+    /// Invalidates and returns a token for read-your-writes consistency.
+    ///
+    /// A reader on any peer passes the token to
+    /// [`Cache::get_at_least`](crate::Cache::get_at_least) to avoid values older than this call.
+    /// It takes one more iteration of the mesh's event loop than `.await`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Invalidate`]. Also fails with [`PublishError::NoToken`], after the invalidation has
+    /// taken effect, if too many tokens are requested at once or the peer is leaving the mesh.
+    #[doc(alias = "read-your-writes")]
+    pub async fn token(self) -> Result<ConsistencyToken, PublishError> {
+        let requests = self.request.target.registry.token_requests();
+        self.await?;
+        requests.issue().await.map_err(|_| PublishError::NoToken)
+    }
+}
+
+#[cfg(feature = "regions")]
+impl<K> Invalidate<'_, K> {
+    pub(crate) fn namespace(&self) -> &str {
+        self.request.target.namespace()
+    }
+
+    /// Returns the set of destination regions of each record; `None` stands for all regions.
+    pub(crate) fn regions(&self) -> std::collections::BTreeSet<Option<Arc<[Label]>>> {
+        self.request.regions()
+    }
+}
+
+impl<'a> Invalidate<'a> {
+    pub(crate) fn all(target: Target<'a>) -> Self {
+        Self::new(target, What::Broad(RecordKind::Namespace, None))
+    }
+}
+
+impl<K: AsRef<[u8]>> Call for Invalidate<'_, K> {
+    type Done = ();
+
+    #[inline]
+    fn attempt(&mut self, portion: Portion) -> Result<(), PublishError> {
+        self.request.advance(portion)
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.request.target.publisher.room()
+    }
+}
+
+impl<'a, K: AsRef<[u8]>> IntoFuture for Invalidate<'a, K> {
+    type Output = Result<(), PublishError>;
+    type IntoFuture = Publishing<Self>;
+
+    fn into_future(self) -> Publishing<Self> {
+        Publishing::new(self)
+    }
+}
+
+impl<K> fmt::Debug for Invalidate<'_, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Invalidate").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,362 @@
+//! Applies an invalidation to the local cache and queues its records for the other peers.
+//!
+//! Each key becomes one record, and so does a tag, prefix, pattern or namespace. Queue slots are
+//! reserved first, so a rejected call changes nothing and an applied change is always published.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use weft_cache::Pattern;
+use weft_proto::id::KeyHash;
+#[cfg(feature = "regions")]
+use weft_proto::id::Label;
+use weft_proto::limits::TARGETS_MAX;
+use weft_proto::wire::note::{Note, Priority, Targets};
+use weft_proto::wire::record::RecordKind;
+
+use super::dropped::Refusal;
+use crate::publish::{Outgoing, Portion, Publisher, Slots};
+use crate::registry::{AnyCache, Changing, Invalidation, Registry, Space};
+use crate::trace;
+use crate::types::{PublishError, check_key, check_reason, check_tag};
+
+/// A key, tag, prefix or pattern. A UUID with a short prefix fits without allocating.
+pub(super) type Text = SmallVec<[u8; 48]>;
+
+/// An invalidation that has not been published yet.
+pub(super) struct Request<'a> {
+    pub(super) target: Target<'a>,
+    what: What,
+    pub(super) options: Options,
+    /// Cleared once the caller has the result, or has opted out.
+    pub(super) publishes_on_drop: bool,
+    pub(super) refusal: Option<Refusal>,
+}
+
+/// The namespace to invalidate, and the mesh it belongs to.
+#[derive(Clone, Copy)]
+pub(crate) struct Target<'a> {
+    pub(crate) publisher: &'a Publisher,
+    pub(crate) registry: &'a Registry,
+    pub(crate) space: Named<'a>,
+}
+
+/// A namespace, given by its cache or by its name.
+#[derive(Clone, Copy)]
+pub(crate) enum Named<'a> {
+    Cache(&'a dyn AnyCache, &'a Space),
+    /// This process may have no cache of that name.
+    Name(&'a str),
+}
+
+pub(super) enum What {
+    Key(Text),
+    /// The number of keys already published, and all keys.
+    Keys(usize, Vec<Text>),
+    /// A tag, prefix or pattern, or the whole namespace if there is no text.
+    Broad(RecordKind, Option<Text>),
+}
+
+#[derive(Default)]
+pub(super) struct Options {
+    note: Option<Arc<Note>>,
+    /// Whether values that depend on the keys are invalidated too.
+    pub(super) cascade: bool,
+    /// Whether records may use the queue's reserve for dropped invalidations.
+    pub(super) uses_reserve: bool,
+    /// The error for an unknown peer or zone, or for an invalid region name.
+    pub(super) bad_target: Option<Box<PublishError>>,
+}
+
+impl<'a> Request<'a> {
+    #[inline]
+    pub(super) fn new(target: Target<'a>, what: What) -> Self {
+        let options = Options { note: trace::note(), ..Options::default() };
+        Self { target, what, options, publishes_on_drop: true, refusal: None }
+    }
+
+    /// Returns the error for a request that stops now, if it has already published some keys.
+    pub(super) fn incomplete(&self) -> Option<PublishError> {
+        let What::Keys(published @ 1.., keys) = &self.what else { return None };
+        Some(PublishError::Incomplete { published: *published, total: keys.len() })
+    }
+
+    pub(super) fn check(&self) -> Result<(), PublishError> {
+        check_reason(self.options.note.as_deref())?;
+        if let Some(error) = &self.options.bad_target {
+            return Err(PublishError::clone(error));
+        }
+        let targets = self.options.note.as_ref().and_then(|note| note.targets.as_ref());
+        let regions = self.options.note.as_ref().and_then(|note| note.regions.as_ref());
+        let most = targets.map(|all| all.len()).max(regions.map(|all| all.len()));
+        if let Some(targets) = most.filter(|&all| all > TARGETS_MAX) {
+            return Err(PublishError::TooManyTargets { targets, max: TARGETS_MAX });
+        }
+        match &self.what {
+            What::Key(key) => check_key(key)?,
+            What::Keys(_, keys) => keys.iter().try_for_each(|key| check_key(key))?,
+            What::Broad(kind, text) => {
+                let text = text.as_deref().unwrap_or_default();
+                if self.options.cascade && *kind != RecordKind::Namespace {
+                    return Err(PublishError::Cascade);
+                }
+                match kind {
+                    RecordKind::Tag => check_tag(text)?,
+                    RecordKind::Pattern => drop(Pattern::new(text)?),
+                    _ => check_key(text)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply_locally(&self) -> Result<(), PublishError> {
+        self.check()?;
+        let Self { target, what, options, .. } = self;
+        let drop_key = |cache: &dyn AnyCache, key: &Text| options.drop_key(target, cache, key);
+        target.within(|_, cache| {
+            cache.into_iter().for_each(AnyCache::drops_alone);
+            match (cache, what) {
+                (None, _) => {}
+                (Some(cache), What::Key(key)) => drop_key(cache, key),
+                (Some(cache), What::Keys(_, keys)) => {
+                    keys.iter().for_each(|key| drop_key(cache, key));
+                }
+                (Some(cache), What::Broad(kind, text)) => {
+                    let text = text.as_deref().unwrap_or_default();
+                    cache.apply_text(options.is_soft(), *kind, text);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Applies and publishes the invalidation if the queue has capacity.
+    pub(super) fn attempt(&mut self, portion: Portion) -> Result<(), PublishError> {
+        if !matches!(self.what, What::Keys(1.., _)) {
+            self.check()?;
+        }
+        let Self { target, what, options, .. } = self;
+        if options.note.as_ref().is_some_and(|note| note.targets.is_some()) {
+            target.within(|_, cache| {
+                cache.into_iter().for_each(AnyCache::drops_alone);
+                Ok(())
+            })?;
+        }
+        match what {
+            What::Key(key) => target.drop_key(key, options),
+            What::Broad(kind, text) => target.drop_broad(*kind, text.as_deref(), options),
+            What::Keys(done, keys) => {
+                if portion == Portion::Whole {
+                    return target.drop_keys(&keys[*done..], options);
+                }
+                while let Some(key) = keys.get(*done) {
+                    target.drop_key(key, options)?;
+                    *done += 1;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    #[cfg(feature = "regions")]
+    pub(super) fn regions(&self) -> std::collections::BTreeSet<Option<Arc<[Label]>>> {
+        let Self { target, what, options, .. } = self;
+        let of = |key: Option<&Text>| {
+            let key = key.map(Text::as_slice);
+            let stays = target.within(|space, cache| {
+                Ok(space.is_local
+                    || cache.zip(key).is_some_and(|(cache, key)| !cache.publishes(key)))
+            });
+            let note = options.scoped(target, target.namespace(), key);
+            let is_for_some = note.as_ref().is_some_and(|note| note.targets.is_some());
+            if stays == Ok(true) || is_for_some { Some([].into()) } else { note?.regions.clone() }
+        };
+        match what {
+            What::Key(key) => [of(Some(key))].into(),
+            What::Keys(_, keys) => keys.iter().map(Some).map(of).collect(),
+            What::Broad(..) => [of(None)].into(),
+        }
+    }
+}
+
+impl Options {
+    pub(super) fn reject(&mut self, error: PublishError) {
+        self.bad_target = Some(Box::new(error));
+    }
+
+    pub(super) fn note(&mut self) -> &mut Note {
+        Arc::make_mut(self.note.get_or_insert_default())
+    }
+
+    pub(super) fn targets(&mut self) -> &mut Targets {
+        Arc::make_mut(self.note().targets.get_or_insert_default())
+    }
+
+    fn is_soft(&self) -> bool {
+        self.note.as_ref().is_some_and(|note| note.soft)
+    }
+
+    /// Returns whether the invalidation names other peers or waits for them.
+    fn needs_others(&self) -> bool {
+        self.note.as_ref().is_some_and(|note| note.urgent || note.targets.is_some())
+    }
+
+    pub(super) fn set_priority(&mut self, priority: Priority) {
+        if priority != Priority::Normal || self.note.is_some() {
+            self.note().priority = priority;
+        }
+    }
+
+    pub(super) fn priority(&self) -> Priority {
+        self.note.as_ref().map_or(Priority::Normal, |note| note.priority)
+    }
+
+    /// Removes a key from the local cache.
+    #[inline]
+    fn drop_key(&self, target: &Target<'_>, cache: &dyn AnyCache, key: &[u8]) {
+        let hash = target.publisher.hash(key);
+        if self.cascade {
+            cache.apply_as(self.is_soft(), Invalidation::Cascade(hash));
+        } else {
+            cache.apply_as(self.is_soft(), Invalidation::Keys(&[hash.0]));
+        }
+    }
+
+    /// Returns the note for a record, with the scope of `key` or of the whole namespace.
+    #[inline]
+    fn scoped(
+        &self,
+        target: &Target<'_>,
+        namespace: &str,
+        key: Option<&[u8]>,
+    ) -> Option<Arc<Note>> {
+        target.registry.scopes.for_one(namespace, key.filter(|_| !self.cascade), self.note.clone())
+    }
+
+    /// Returns the record that invalidates `key` on other peers.
+    fn record(&self, target: &Target<'_>, space: &Space, hash: KeyHash, key: &[u8]) -> Outgoing {
+        let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
+        let note = self.scoped(target, space.name.as_str(), Some(key));
+        Outgoing { kind, note, ..space.record(hash, key) }
+    }
+}
+
+impl Target<'_> {
+    pub(crate) fn namespace(&self) -> &str {
+        match self.space {
+            Named::Cache(_, space) => space.name.as_str(),
+            Named::Name(name) => name,
+        }
+    }
+
+    #[inline]
+    fn reserve(
+        &self,
+        records: usize,
+        options: &Options,
+    ) -> Result<Option<Slots<'_>>, PublishError> {
+        if options.uses_reserve {
+            self.publisher.try_reserve_for_dropped(records)
+        } else {
+            self.publisher.try_reserve(records, options.priority())
+        }
+    }
+
+    #[inline]
+    fn drop_key(&self, key: &[u8], options: &Options) -> Result<(), PublishError> {
+        let hash = self.publisher.hash(key);
+        self.within(|space, cache| {
+            if let Some(cache) = cache {
+                cache.prefetch(hash); // overlaps the memory access with the reservation
+                if !options.needs_others() && !cache.publishes(key) {
+                    options.drop_key(self, cache, key);
+                    return Ok(());
+                }
+            }
+            let slots = self.reserve(1, options)?;
+            if let Some(cache) = cache {
+                options.drop_key(self, cache, key);
+            }
+            if let Some(mut slots) = slots {
+                slots.push(options.record(self, space, hash, key));
+            }
+            Ok(())
+        })
+    }
+
+    fn drop_keys(&self, keys: &[Text], options: &Options) -> Result<(), PublishError> {
+        self.within(|space, cache| {
+            let record = |key: &Text| options.record(self, space, self.publisher.hash(key), key);
+            let records: Vec<Outgoing> = keys.iter().map(record).collect();
+            let all = options.needs_others();
+            let publishes = |cache: &dyn AnyCache, key: &Text| all || cache.publishes(key);
+            let is_published = |key: &Text| cache.is_none_or(|cache| publishes(cache, key));
+            let published: Vec<bool> = keys.iter().map(is_published).collect();
+            let count = published.iter().filter(|is| **is).count();
+            let slots = match count {
+                0 => None,
+                _ => self.reserve(count, options)?,
+            };
+            if let Some(cache) = cache {
+                let hashes = records.iter().map(|record| record.hash);
+                let soft = options.is_soft();
+                if options.cascade {
+                    hashes.for_each(|hash| cache.apply_as(soft, Invalidation::Cascade(hash)));
+                } else {
+                    let hashes: Vec<u64> = hashes.map(|hash| hash.0).collect();
+                    cache.apply_as(soft, Invalidation::Keys(&hashes));
+                }
+            }
+            if let Some(mut slots) = slots {
+                let records =
+                    records.into_iter().zip(published).filter(|(_, published)| *published);
+                records.for_each(|(record, _)| slots.push(record));
+            }
+            Ok(())
+        })
+    }
+
+    fn drop_broad(
+        &self,
+        kind: RecordKind,
+        text: Option<&[u8]>,
+        options: &Options,
+    ) -> Result<(), PublishError> {
+        self.within(|space, cache| {
+            let slots = self.reserve(1, options)?;
+            if let Some(cache) = cache {
+                cache.apply_text(options.is_soft(), kind, text.unwrap_or_default());
+            }
+            if let Some(mut slots) = slots {
+                let record = space.broad_record(kind, text);
+                let note = options.scoped(self, space.name.as_str(), None);
+                slots.push(Outgoing { note, ..record });
+            }
+            Ok(())
+        })
+    }
+
+    /// Calls `call` with the namespace and its local cache, if there is one.
+    #[inline]
+    pub(crate) fn within<R>(
+        &self,
+        call: impl FnOnce(&Space, Option<&dyn AnyCache>) -> Result<R, PublishError>,
+    ) -> Result<R, PublishError> {
+        match self.space {
+            Named::Cache(cache, space) => {
+                let _changing = Changing::begin(cache);
+                call(space, Some(cache))
+            }
+            Named::Name(name) => {
+                let space = self.registry.space(name)?;
+                let cache = self.registry.cache_named(name);
+                if cache.is_none() {
+                    self.registry.resumption().unheard_of(name);
+                }
+                let _changing = cache.as_deref().map(Changing::begin);
+                call(&space, cache.as_deref())
+            }
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! Operations on a namespace that work with or without a local cache: invalidations, leases,
+//! messages and acknowledgements.
+
+mod acks;
+#[cfg(feature = "regions")]
+mod forward;
+mod invalidate;
+mod lease;
+mod message;
+
+pub use self::acks::{Ack, AckError, Acked, Acks, Missing};
+pub(crate) use self::acks::{AckReport, AckRequest, KnownMember, Wanted, acks_of};
+#[cfg(feature = "regions")]
+pub(crate) use self::forward::pass_on;
+pub use self::invalidate::Invalidate;
+#[cfg(feature = "regions")]
+pub(crate) use self::invalidate::Refusal;
+pub(crate) use self::invalidate::{Named, Target};
+pub use self::lease::{Lease, LeaseCall};
+pub use self::message::Message;

@@ -1,0 +1,157 @@
+//! Per-entry options: time to live, tags, dependencies and leases.
+
+use std::time::Duration;
+
+use weft_proto::limits::TAG_BYTES_MAX;
+
+use super::publisher::Publisher;
+use crate::types::{PublishError, check_tag};
+use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
+
+/// Tags that are hashed without taking memory for it: one more than the most there can be, so that
+/// one too many is seen.
+const HASHED: usize = TAGS_MAX + 1;
+
+/// What can remove a value besides its key.
+#[derive(Clone, Debug)]
+enum Tag {
+    Named(Box<[u8]>),
+    /// A key that it depends on.
+    Key(Box<[u8]>),
+    Lease(Box<[u8]>),
+}
+
+/// Options for one cache entry: its time to live, tags, dependencies and leases.
+///
+/// An entry can have at most 64 tags, dependencies and leases in total.
+///
+/// # Examples
+///
+/// ```
+/// # use std::time::Duration;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let mesh = weft::Mesh::standalone("shop").start().await?;
+/// let prices = mesh.cache::<u32>("prices")?;
+/// let options = weft::EntryOptions::new().ttl(Duration::from_secs(60)).tag("sale");
+/// prices.begin_write("apple").await?.insert_with_options(120, &options);
+/// prices.invalidate_tag("sale").await?;
+/// assert_eq!(prices.get("apple"), None);
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, Default)]
+#[must_use = "options have no effect unless they are passed to a write, a fill or a load"]
+pub struct EntryOptions {
+    ttl: Option<Duration>,
+    tags: Vec<Tag>,
+    /// The length of a tag that can't be.
+    bad_tag: Option<usize>,
+}
+
+impl EntryOptions {
+    /// Creates options with no tags and the cache's default time to live.
+    pub const fn new() -> Self {
+        Self { ttl: None, tags: Vec::new(), bad_tag: None }
+    }
+
+    /// Sets the entry's time to live, overriding the cache's.
+    ///
+    /// The entry may expire up to 27 ms early.
+    pub const fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
+    }
+
+    /// Adds a tag, so that [`Cache::invalidate_tag`](crate::Cache::invalidate_tag) removes the
+    /// entry.
+    ///
+    /// A tag must be 1 to 256 bytes long. An entry can have at most 64 tags.
+    pub fn tag(mut self, tag: impl AsRef<[u8]>) -> Self {
+        let tag = tag.as_ref();
+        if check_tag(tag).is_err() {
+            self.bad_tag = self.bad_tag.or(Some(tag.len()));
+        }
+        self.tags.push(Tag::Named(tag.into()));
+        self
+    }
+
+    /// Declares that the value is derived from `key` in the same cache.
+    ///
+    /// The entry is removed when `key` is invalidated with
+    /// [`cascade`](crate::Invalidate::cascade). Each dependency counts as a tag.
+    pub fn depends_on(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.tags.push(Tag::Key(key.as_ref().into()));
+        self
+    }
+
+    /// Attaches the entry to a [`Lease`](crate::Lease), so that it is removed when the lease ends.
+    ///
+    /// Grant the lease first: the value is stored only if the lease has been active on this peer
+    /// since the load or write began. An entry with several leases is removed when the first one
+    /// ends. Each lease counts towards the limit of 64 tags.
+    pub fn lease(mut self, name: impl AsRef<[u8]>) -> Self {
+        // Where the cache looks for them.
+        self.tags.insert(0, Tag::Lease(name.as_ref().into()));
+        self
+    }
+
+    /// Validates the options without storing anything.
+    ///
+    /// # Errors
+    ///
+    /// - [`PublishError::TagLength`] if a tag is empty or longer than 256 bytes.
+    /// - [`PublishError::TooManyTags`] if there are more than 64 tags, dependencies and leases in
+    ///   total.
+    pub fn check(&self) -> Result<(), PublishError> {
+        if let Some(len) = self.bad_tag {
+            return Err(PublishError::TagLength { len, max: TAG_BYTES_MAX });
+        }
+        let tags = self.tags.len();
+        if tags > TAGS_MAX {
+            Err(PublishError::TooManyTags { tags, max: TAGS_MAX })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether a value is kept as the namespace keeps all.
+    pub(crate) const fn are_default(&self) -> bool {
+        self.ttl.is_none() && !self.has_tags()
+    }
+
+    pub(crate) const fn has_tags(&self) -> bool {
+        !self.tags.is_empty()
+    }
+
+    /// With this time to live, unless it has one.
+    pub(crate) fn or_ttl(mut self, ttl: Duration) -> Self {
+        self.ttl.get_or_insert(ttl);
+        self
+    }
+
+    /// In the store's terms; `lease` gives the tag of one that is alive.
+    pub(crate) fn hashed<R>(
+        &self,
+        publisher: &Publisher,
+        lease: impl Fn(&[u8]) -> Option<u32>,
+        store: impl FnOnce(EntryMeta<'_>) -> R,
+    ) -> R {
+        let Self { ttl, tags, bad_tag } = self;
+        if tags.is_empty() {
+            return store(EntryMeta { ttl: *ttl, tags: &[], refused: None });
+        }
+        let mut refused = bad_tag.map(|len| NotStored::TagLength { len });
+        let mut hashed = [0; HASHED];
+        let count = tags.len().min(HASHED);
+        for (place, tag) in hashed.iter_mut().zip(tags) {
+            *place = match tag {
+                Tag::Named(tag) => publisher.tag(tag),
+                Tag::Key(key) => publisher.dependents(publisher.hash(key)),
+                Tag::Lease(name) => lease(name).unwrap_or_else(|| {
+                    refused = refused.or(Some(NotStored::NoLease));
+                    0
+                }),
+            };
+        }
+        store(EntryMeta { ttl: *ttl, tags: &hashed[..count], refused })
+    }
+}

@@ -1,0 +1,99 @@
+//! Backpressure for calls that publish: wait asynchronously, block the thread, or fail at once.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use pollster::block_on;
+
+use super::queue::Room;
+use crate::types::PublishError;
+use weft_cache::sync::contained;
+
+/// How much of a call one attempt may perform.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Portion {
+    /// All of it, or nothing.
+    Whole,
+    /// As much as fits in the queue. The call remembers its progress.
+    Some,
+}
+
+/// A call that needs capacity in the publish queue.
+pub trait Call: Sized {
+    /// The call's result.
+    type Done;
+
+    /// Performs the call if the queue has capacity.
+    ///
+    /// # Errors
+    /// [`PublishError::Backpressure`] if it has none. The call can be retried.
+    fn attempt(&mut self, portion: Portion) -> Result<Self::Done, PublishError>;
+
+    /// Returns a future that completes when capacity may be free, or `None` without a queue.
+    fn room(&self) -> Option<Room>;
+
+    /// Performs the call, blocking the thread while the queue is full.
+    fn block(mut self) -> Result<Self::Done, PublishError> {
+        let mut room = None;
+        loop {
+            match self.attempt(Portion::Some) {
+                Err(PublishError::Backpressure) => {}
+                done => return done,
+            }
+            match room.take() {
+                Some(room) => block_on(room),
+                // Another try: there may have been room in between.
+                None => room = self.room(),
+            }
+        }
+    }
+}
+
+/// A future that waits for capacity in the publish queue and then performs a call.
+///
+/// It works on any executor. If it is dropped unfinished, an [`Invalidate`](crate::Invalidate)
+/// or a [lease revocation](crate::Lease::revoke) still takes effect, and any other call has none.
+#[must_use = "await this future to get the result of the call"]
+pub struct Publishing<C> {
+    call: C,
+    room: Option<Room>,
+}
+
+impl<C> Publishing<C> {
+    pub(crate) const fn new(call: C) -> Self {
+        Self { call, room: None }
+    }
+}
+
+/// Nothing in it is ever pinned.
+impl<C> Unpin for Publishing<C> {}
+
+impl<C: Call> Future for Publishing<C> {
+    type Output = Result<C::Done, PublishError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { call, room } = &mut *self;
+        loop {
+            match call.attempt(Portion::Some) {
+                Err(PublishError::Backpressure) => {}
+                done => return Poll::Ready(done),
+            }
+            match room {
+                Some(waits) => {
+                    let waker = contained(cx.waker()); // the loop will call it
+                    ready!(Pin::new(waits).poll(&mut Context::from_waker(&waker)));
+                    *room = None;
+                }
+                // Another try: there may have been room in between.
+                None => *room = call.room(),
+            }
+        }
+    }
+}
+
+impl<C> fmt::Debug for Publishing<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Publishing").field("waits", &self.room.is_some()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,90 @@
+//! Tracks the seeds that have never answered, as evidence of peers that are not members yet.
+//!
+//! A horizon covers only discovered peers. Processes that start behind a partition would otherwise
+//! take their side for the whole mesh, and their gateways would tell other regions so.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weft_cache::BootTime;
+use weft_proto::horizon::Policy;
+use weft_proto::node::Node;
+use weft_proto::time::Now;
+
+use super::Registry;
+
+/// Tracks whether this peer's member list may be incomplete.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Discovered {
+    /// Seeds that have not answered since this process started, or have never resolved.
+    pub(crate) silent_seeds: Vec<String>,
+    /// Whether the horizon policy waits for unreachable peers.
+    pub(crate) is_strict: bool,
+    /// When this peer last met a seed for the first time, or else its first member. An older
+    /// horizon does not cover the records that those peers had already published.
+    pub(crate) last_met_at: Option<BootTime>,
+}
+
+/// The event loop's side of [`Discovered`]. The number of seeds bounds all collections.
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    seeds: BTreeSet<SocketAddr>,
+    silent: BTreeSet<SocketAddr>,
+    unresolved: Vec<String>,
+    last_met_at: Option<BootTime>,
+    has_new_seeds: bool,
+}
+
+impl Discovery {
+    /// Replaces the seeds. Those that have answered before stay answered.
+    pub(crate) fn set_seeds(&mut self, seeds: BTreeSet<SocketAddr>, unresolved: Vec<String>) {
+        self.silent.retain(|seed| seeds.contains(seed));
+        self.silent.extend(seeds.difference(&self.seeds));
+        (self.seeds, self.unresolved, self.has_new_seeds) = (seeds, unresolved, true);
+    }
+
+    /// Looks for answers, and publishes any change in `registry`.
+    pub(crate) fn update(
+        &mut self,
+        node: &Node,
+        registry: &Registry,
+        members_changed: bool,
+        now: Now,
+    ) {
+        let is_changed = std::mem::take(&mut self.has_new_seeds) || members_changed;
+        if !is_changed && self.silent.is_empty() {
+            return;
+        }
+        let (before, own) = (self.silent.len(), node.config().addr);
+        let live = || node.members().filter(|(_, state)| state.is_live()).map(|(one, _)| one);
+        let mut has_met = self.last_met_at.is_none() && node.live_members() > 0;
+        if is_changed {
+            // A seed of another IP version is never contacted.
+            self.silent.retain(|&seed| seed != own && node.config().reach.includes(seed));
+            live().for_each(|member| has_met |= self.silent.remove(&member.addr));
+        }
+        // A member can answer at an address other than the one that it advertises.
+        if let Some(reply) = node.answered(now)
+            && self.silent.contains(&reply.from)
+            && live().any(|member| member.origin() == reply.by.origin())
+        {
+            has_met |= self.silent.remove(&reply.from);
+        }
+        // Regions can share one list of seeds.
+        if let Some(foreign) = node.foreign_cluster(now) {
+            self.silent.remove(&foreign);
+        }
+        if has_met {
+            self.last_met_at = Some(BootTime::from_nanos(now.at.as_nanos()));
+        }
+        if is_changed || self.silent.len() != before {
+            let silent = self.silent.iter().map(ToString::to_string);
+            registry.discovered.store(Arc::new(Discovered {
+                silent_seeds: silent.chain(self.unresolved.iter().cloned()).collect(),
+                is_strict: node.config().horizon.policy == Policy::Strict,
+                last_met_at: self.last_met_at,
+            }));
+        }
+    }
+}

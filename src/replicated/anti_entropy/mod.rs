@@ -1,0 +1,4 @@
+//! Anti-entropy between two replicas: compares fingerprints and copies the values that differ.
+
+pub(super) mod round;
+pub(super) mod serve;

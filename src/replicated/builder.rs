@@ -1,0 +1,301 @@
+//! Configuration and opening of a replicated namespace.
+
+use std::fmt;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::{oneshot, watch};
+use weft_cache::sync::woken;
+use weft_proto::id::{Boot, Origin, PeerId};
+
+use super::crdt::Own;
+use super::error::ReplicatedError;
+use super::handle::{Inner, Replicated};
+use super::history::History;
+use super::map::Map;
+use super::maps::ReplicatedMaps;
+use super::merge::Merge;
+use super::namespace::{Space, Standing};
+use super::snapshot::{Noted, restore};
+use super::write::Place;
+use crate::cache::{CacheBuilder, Reopened, ReplicaConfig};
+use crate::publish::Publisher;
+use crate::registry::Registry;
+use crate::snapshot::Owner;
+use crate::types::Codec;
+
+/// A number that nobody else has.
+fn random() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+/// Unless the application says otherwise.
+const LIMIT_BYTES_DEFAULT: usize = 256 << 20;
+const READY_VALUES_DEFAULT: usize = 16_384;
+/// The name of a codec, or of a merge: a word.
+const NAME_BYTES_MAX: usize = 32;
+
+/// Configures and opens a replicated namespace.
+///
+/// Created by [`Mesh::replicated`](crate::Mesh::replicated). Concurrent writes resolve by
+/// last-writer-wins unless you choose [`join`](Self::join), [`fold`](Self::fold) or
+/// [`open_maps`](Self::open_maps).
+#[doc(alias = "HeldBuilder")]
+#[must_use = "the namespace is not opened until you call `open`"]
+pub struct ReplicatedBuilder<V> {
+    name: String,
+    codec: Arc<dyn Codec<V>>,
+    merge: Merge<V>,
+    limit: Option<usize>,
+    ready_values: Option<usize>,
+    history: Option<(usize, usize)>,
+    restored: Option<PathBuf>,
+    registry: Arc<Registry>,
+    publisher: Publisher,
+}
+
+impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
+    pub(crate) fn new(
+        name: &str,
+        codec: Arc<dyn Codec<V>>,
+        registry: Arc<Registry>,
+        publisher: Publisher,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            codec,
+            merge: Merge::Newest,
+            limit: None,
+            ready_values: None,
+            history: None,
+            restored: None,
+            registry,
+            publisher,
+        }
+    }
+
+    /// Merges values with `join`, such as a maximum or a set union, making each a state-based CRDT.
+    ///
+    /// [`Replicated::set`] joins its argument with the current value, and concurrent writes are
+    /// joined with each other. The function must be commutative, associative and idempotent; test
+    /// it with [`check_join`](crate::check_join). All replicas must use the same function and the
+    /// same `name` (1 to 32 bytes). Only the name can be checked.
+    ///
+    /// The function runs on the threads that read and write values. If it panics, the read or write
+    /// fails with [`ReplicatedError::Merge`].
+    #[doc(alias("merge", "crdt"))]
+    pub fn join(
+        mut self,
+        name: &'static str,
+        join: impl Fn(V, V) -> V + Send + Sync + 'static,
+    ) -> Self {
+        self.merge = Merge::Join(name, Arc::new(join));
+        self
+    }
+
+    /// Accumulates values with `fold(old, new)`, for counters, sums and lists.
+    ///
+    /// Each [`Replicated::set`] counts exactly once, in whatever order writes arrive. Each process
+    /// folds its own writes, in order, into a partial result. Readers fold the partial results in
+    /// an order that is the same on every replica. All replicas must use the same function and the
+    /// same `name` (1 to 32 bytes). Only the name can be checked.
+    ///
+    /// Each partial result takes 140 bytes in addition to its key and value. A peer that restarts
+    /// under the same name continues its previous partial result.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let visits = mesh.replicated("visits", weft::Raw).fold("sum", |old: u64, new| old + new).open().await?;
+    /// visits.set("home", &10).await?;
+    /// visits.set("home", &5).await?; // on any peer
+    /// assert_eq!(visits.get("home")?, Some(15));
+    /// visits.reset("home", &0).await?;
+    /// assert_eq!(visits.get("home")?, Some(0));
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias("counter", "crdt"))]
+    pub fn fold(
+        mut self,
+        name: &'static str,
+        fold: impl Fn(V, V) -> V + Send + Sync + 'static,
+    ) -> Self {
+        self.merge = Merge::Fold(name, Arc::new(fold));
+        self
+    }
+
+    /// Sets the size limit of the namespace in bytes. Defaults to 256 MiB.
+    ///
+    /// The size counts keys, values and 120 bytes per entry. Writes beyond the limit fail with
+    /// [`ReplicatedError::Full`]; nothing is evicted.
+    ///
+    /// Use the same limit on all peers: opening fails with [`ReplicatedError::Limit`] if a running
+    /// replica has a higher one. To raise the limit, reopen the namespace on one peer at a time.
+    pub const fn limit_bytes(mut self, limit: usize) -> Self {
+        self.limit = Some(limit);
+        self
+    }
+
+    /// Sets the number of decoded values that are cached for readers. Defaults to 16,384.
+    ///
+    /// Values are stored encoded, so reading one that is not in this cache decodes it first.
+    pub const fn ready_values(mut self, values: usize) -> Self {
+        self.ready_values = Some(values);
+        self
+    }
+
+    /// Keeps up to `versions` versions of each key on this peer. Disabled by default.
+    ///
+    /// `bytes` limits the history of all keys together, counting 150 bytes of overhead per version.
+    /// The oldest versions are discarded first. Read the history with [`Replicated::history`] and
+    /// [`Replicated::at`]. Namespaces that use `join`, `fold` or `open_maps` keep no history.
+    pub const fn history(mut self, versions: usize, bytes: usize) -> Self {
+        self.history = Some((versions, bytes));
+        self
+    }
+
+    /// Loads a [snapshot](Replicated::snapshot) from `path` when opening, if the file exists.
+    ///
+    /// Newer writes and deletions on other replicas take precedence over the snapshot, so after all
+    /// replicas have stopped, each can restore its own file. Opening fails, and nothing changes, if
+    /// the file is corrupt or belongs to another cluster, region or namespace.
+    ///
+    /// Files of format version 2 record no namespace. Their values are restored, but they cannot
+    /// delete values on other replicas.
+    pub fn restore(mut self, path: impl Into<PathBuf>) -> Self {
+        self.restored = Some(path.into());
+        self
+    }
+
+    /// Opens the namespace and waits until this peer has copied the values of the other replicas.
+    ///
+    /// The first peer to open a namespace waits a few seconds to establish that there are no other
+    /// replicas. If the namespace is already open in this mesh, the new handle shares it. Settings
+    /// that this builder leaves unset are then inherited, and those that it sets must match.
+    ///
+    /// # Errors
+    ///
+    /// The namespace is not opened after any of these errors:
+    ///
+    /// - [`ReplicatedError::Namespace`] if the name is invalid, a cache uses it, or it is already
+    ///   open in this mesh with different settings.
+    /// - [`ReplicatedError::NameLength`] if the codec or merge name is empty or too long.
+    /// - [`ReplicatedError::Terms`] if another replica uses a different codec or merge function.
+    /// - [`ReplicatedError::Limit`] if another replica has a higher size limit.
+    /// - [`ReplicatedError::Snapshot`] if the snapshot cannot be restored.
+    /// - [`ReplicatedError::Over`] if the mesh has shut down.
+    pub async fn open(self) -> Result<Replicated<V>, ReplicatedError> {
+        self.settle().await.map(Replicated::new)
+    }
+
+    /// Opens the namespace as a collection of maps or sets, in which each key has fields.
+    ///
+    /// Waits like [`open`](Self::open). Overrides [`join`](Self::join) and [`fold`](Self::fold).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`open`](Self::open).
+    pub async fn open_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
+        self.merge = Merge::Fields;
+        self.settle().await.map(ReplicatedMaps::new)
+    }
+
+    async fn settle(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
+        let inner = if let Some(path) = self.restored.clone() {
+            // Gigabytes may take seconds to read.
+            let (done, begun) = oneshot::channel();
+            let thread = std::thread::Builder::new().name("weft-restore".to_owned());
+            let started = thread.spawn(move || drop(done.send(self.begin_inner())));
+            started.map_err(|error| ReplicatedError::Snapshot { path, error })?;
+            woken(begun).await.map_err(|_| ReplicatedError::Over)??
+        } else {
+            self.begin_inner()?
+        };
+        let mut standing = inner.place.space().standing.subscribe();
+        let settled = woken(standing.wait_for(|standing| *standing != Standing::Copying)).await;
+        let settled = settled.map_or(Standing::Over, |standing| standing.clone());
+        inner.check(&settled)?;
+        Ok(inner)
+    }
+
+    /// As [`open`](Self::open), without waiting.
+    #[cfg(feature = "sim")]
+    pub(crate) fn begin(self) -> Result<Replicated<V>, ReplicatedError> {
+        self.begin_inner().map(Replicated::new)
+    }
+
+    /// As [`open_maps`](Self::open_maps), without waiting.
+    #[cfg(feature = "planted")]
+    pub(crate) fn begin_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
+        self.merge = Merge::Fields;
+        self.begin_inner().map(ReplicatedMaps::new)
+    }
+
+    /// How the values are written and merged, for others to compare.
+    fn terms(&self) -> Result<String, ReplicatedError> {
+        let (codec, (word, merge)) = (self.codec.name(), self.merge.terms());
+        let max = NAME_BYTES_MAX;
+        for name in [codec].into_iter().chain(merge) {
+            if !(1..=max).contains(&name.len()) {
+                return Err(ReplicatedError::NameLength { len: name.len(), max });
+            }
+        }
+        Ok([codec, word, merge.unwrap_or_default()].concat())
+    }
+
+    fn begin_inner(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
+        let terms = self.terms()?;
+        let Self { name, codec, merge, limit, ready_values, history, .. } = self;
+        let Self { restored, registry, publisher, .. } = self;
+        let config = ReplicaConfig { history, restore: restored.clone() };
+        let history = history.filter(|_| matches!(merge, Merge::Newest));
+        let history = history.map(|(versions, bytes)| History::new(versions.max(1), bytes));
+        let builder = CacheBuilder::new(&name, Arc::clone(&registry), publisher.clone());
+        let ready =
+            builder.default_capacity(READY_VALUES_DEFAULT).replica(ready_values, config).build()?;
+        let (is_alone, map) = (!publisher.has_queue(), Map::new(history));
+        let mut noted = Noted::default();
+        if let Some(path) = restored {
+            let (into, now) = ((&map, &*terms), registry.time().now().as_nanos());
+            let owner = Owner::new(&name, &registry);
+            noted = restore(&path, (publisher.hasher(), &owner), into, now)
+                .map_err(|error| ReplicatedError::Snapshot { path, error })?;
+        }
+        let standing = if is_alone { Standing::Whole } else { Standing::Copying };
+        let make = || Space {
+            name: ready.name().clone(),
+            terms: terms.clone(),
+            limit: limit.unwrap_or(LIMIT_BYTES_DEFAULT),
+            map,
+            standing: watch::Sender::new(standing),
+            holders: 0.into(),
+            is_recovering: false.into(),
+            conflicts: 0.into(),
+            ignored: 0.into(),
+            own: Own { writer: random(), ..Own::default() }.into(),
+            // Its snapshot may come to others.
+            alone_as: Origin { peer: PeerId(random()), boot: Boot(random()) },
+            alone: noted.greatest.into(),
+            restored: noted.into(),
+            learned: Mutex::default(),
+            asking: Mutex::default(),
+            saving: Mutex::default(),
+        };
+        let opened = registry.spaces().open(ready.name(), make);
+        if opened.space.terms != terms {
+            let (peer, theirs) = ("this process".to_owned(), opened.space.terms.clone());
+            return Err(ReplicatedError::Terms { peer, theirs, ours: terms });
+        }
+        Reopened(&name).check("limit_bytes", Some(opened.space.limit), limit)?;
+        publisher.wake();
+        let place = Place { opened, publisher, registry };
+        Ok(Arc::new(Inner { ready, codec, merge, place }))
+    }
+}
+
+impl<V> fmt::Debug for ReplicatedBuilder<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicatedBuilder").field("name", &self.name).finish_non_exhaustive()
+    }
+}

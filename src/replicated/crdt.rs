@@ -1,0 +1,177 @@
+//! Per-writer CRDT state ("shares") of merged values and maps.
+//!
+//! A share is one of the entries of a key, identified by its writer and, in maps, its field. A
+//! write lists the records of the shares it replaces (observed-remove). Shares that the writer had
+//! not seen survive regardless of arrival order and clocks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use weft_proto::id::{KeyHasher, Origin};
+use weft_proto::rng::mix;
+use weft_proto::wire::value::{RecordRange, ValueChange};
+
+use super::causal_context::{Dot, Seen};
+use super::entry::{Content, Entry, Stamp};
+use super::expiry;
+use super::map::Map;
+
+/// The bits of a hash that tell the fields of a key apart. The others are the key's, so its fields lie side by side.
+const FIELD_BITS: u32 = 20;
+/// How long a record may be under way within a mesh and still not change when a value ends.
+pub(super) const UNDER_WAY: Duration = Duration::from_secs(2);
+/// Of a share's name, what follows the field: its writer.
+pub(super) const WRITER_BYTES: usize = size_of::<u64>();
+
+/// The hash under which a field of a key is held.
+pub(super) fn hash_of(hasher: &KeyHasher, key: u64, field: &[u8]) -> u64 {
+    let of_field = (1 << FIELD_BITS) - 1;
+    if field.is_empty() { key } else { key & !of_field | hasher.hash(field).0 & of_field }
+}
+
+/// The first and the last hash under which a key has fields.
+pub(super) const fn hashes_of(key: u64) -> (u64, u64) {
+    let of_field = (1 << FIELD_BITS) - 1;
+    (key & !of_field, key | of_field)
+}
+
+/// The field of a share.
+pub(super) fn field_of(entry: &Entry) -> &[u8] {
+    let name = entry.content().share;
+    &name[..name.len().saturating_sub(WRITER_BYTES)]
+}
+
+/// Returns whether two entries belong to one value: the same key and, in a map, the same field.
+pub(super) fn is_same_value(one: &Entry, other: &Entry) -> bool {
+    one.key() == other.key() && field_of(one) == field_of(other)
+}
+
+/// Who has written a share.
+#[cfg(feature = "regions")]
+pub(super) fn writer_of(entry: &Entry) -> Option<u64> {
+    entry.content().share.last_chunk().map(|writer| u64::from_be_bytes(*writer))
+}
+
+/// The shares that one writer goes on with: its own, and those of the lives before it that are complete here.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Own {
+    /// No other writer of the namespace has this number.
+    pub(super) writer: u64,
+    /// Earlier lives, and from which record on all of each are reflected here: none is to come that was not seen.
+    pub(super) before: BTreeMap<Origin, u64>,
+    /// See [`Planted`](super::Planted).
+    #[cfg(feature = "planted")]
+    pub(super) takes_all: bool,
+}
+
+impl Own {
+    pub(super) fn has(&self, entry: &Entry) -> bool {
+        #[cfg(feature = "planted")]
+        if self.takes_all {
+            return true;
+        }
+        let is_complete = |from: &u64| entry.seq >= *from;
+        entry.content().share.ends_with(&self.writer.to_be_bytes())
+            || self.before.get(&entry.stamp.origin).is_some_and(is_complete)
+    }
+}
+
+/// What these entries are, as one number: another one when any of them has changed.
+pub(crate) fn print_of(entries: &[Entry]) -> u64 {
+    entries.iter().fold(0, |all, entry| all ^ mix(entry.print()))
+}
+
+/// The records of these entries.
+pub(super) fn records_of(entries: &[Entry]) -> Vec<RecordRange> {
+    let mut dots: Vec<Dot> = entries.iter().map(Entry::dot).collect();
+    dots.sort_unstable();
+    let mut ranges: Vec<RecordRange> = Vec::new();
+    for Dot { origin, seq } in dots {
+        match ranges.last_mut() {
+            Some((last, _, hi)) if (*last, *hi + 1) == (origin, seq) => *hi = seq,
+            _ => ranges.push((origin, seq, seq)),
+        }
+    }
+    ranges
+}
+
+/// Applies a record that adds or removes shares, and returns the record of the writer's previous
+/// share.
+///
+/// Unless `takes` is set, the superseded shares are removed but the new one is not added.
+/// `under_way` is the longest time that the record may have been in transit.
+pub(super) fn apply(
+    map: &Map,
+    hasher: &KeyHasher,
+    (hash, key): (u64, &[u8]),
+    (stamp, seq): (Stamp, u64),
+    change: ValueChange<'_>,
+    (takes, (now, under_way)): (bool, (u64, Duration)),
+) -> Option<Dot> {
+    let (hashes, replaced) = match change {
+        ValueChange::Share { field, replaced, .. }
+        | ValueChange::Remove { field: Some(field), replaced } => {
+            let hash = hash_of(hasher, hash, field);
+            ((hash, hash), replaced)
+        }
+        ValueChange::Remove { field: None, replaced } => (hashes_of(hash), replaced),
+        _ => return None,
+    };
+    let mut superseded = Seen::default();
+    replaced.ranges().for_each(|range| superseded.insert(range));
+    let (ValueChange::Share { lives_ms, tags, keeps_time, writer, field, value, .. }, true) =
+        (change, takes)
+    else {
+        map.take(hashes, key, |entry| superseded.contains(entry.dot()));
+        return None;
+    };
+    let share = [field, &writer.to_be_bytes()].concat();
+    let content = Content { key, share: &share, tags: tags.as_bytes(), value };
+    let new = Entry::new(hashes.0, stamp, seq, content, expiry::deadline(now, lives_ms));
+    map.edit(hashes.0, |bucket| {
+        let shares: Vec<&Entry> = bucket.iter().filter(|one| is_same_value(one, &new)).collect();
+        let ends = expiry::of_merged(&shares, &new, keeps_time.then_some(under_way), now);
+        bucket.retain(|entry| entry.key() != key || !superseded.contains(entry.dot()));
+        let previous = map.put_into(bucket, new.clone()).ok()?;
+        if new.find_in(bucket).is_some() {
+            let is_live = |entry: &Entry| !entry.is_gone && entry.ends > now;
+            let shares = bucket.iter_mut().filter(|one| is_live(one) && is_same_value(one, &new));
+            shares.for_each(|share| share.ends = ends);
+        }
+        previous
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::id::{Boot, ClusterName, PeerId};
+    use weft_proto::wire::value::{RecordRanges, Tags};
+
+    use super::*;
+
+    #[test]
+    fn however_long_a_share_was_under_way_from_another_region_it_ends_with_the_others() {
+        let (map, hasher) = (Map::new(None), ClusterName::new("shop").unwrap().key_hasher());
+        let hash = hasher.hash(b"home").0;
+        let put = |writer, now, under_way| {
+            let origin = Origin { peer: PeerId(writer), boot: Boot(1) };
+            let change = ValueChange::Share {
+                lives_ms: 8_000,
+                tags: Tags::default(),
+                keeps_time: writer > 1,
+                writer,
+                field: b"",
+                value: b"1",
+                replaced: RecordRanges::default(),
+            };
+            let stamp = Stamp { version: writer, origin };
+            apply(&map, &hasher, (hash, b"home"), (stamp, 1), change, (true, (now, under_way)));
+            map.all(hashes_of(hash), b"home", now).iter().map(|share| share.ends).max()
+        };
+        let seconds = |time: u64| time * 1_000_000_000;
+        assert_eq!(put(1, 0, UNDER_WAY), Some(seconds(8)));
+        assert_eq!(put(2, seconds(1), UNDER_WAY), Some(seconds(8)));
+        assert_eq!(put(3, seconds(5), Duration::MAX), Some(seconds(8)), "it came from far");
+        assert_eq!(put(4, seconds(5), UNDER_WAY), Some(seconds(13)), "it says more");
+    }
+}

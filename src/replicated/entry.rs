@@ -1,0 +1,161 @@
+//! One stored value of a replicated namespace, with its version, origin and deadline.
+
+use std::ops::Deref;
+
+use triomphe::ThinArc;
+use weft_cache::TAGS_MAX;
+use weft_proto::id::Origin;
+use weft_proto::rng::mix;
+use weft_proto::wire::value::Tags;
+
+use super::causal_context::Dot;
+
+/// The memory of an entry in addition to its key and value, as `weft-bench held` measures it.
+pub(super) const ENTRY_BYTES: usize = 120;
+
+/// Orders the writes to a key. The greatest stamp wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Stamp {
+    pub(super) version: u64,
+    pub(super) origin: Origin,
+}
+
+/// A value or a tombstone. Entries are searched and moved in bulk, so most of the data is behind
+/// one pointer.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(super) hash: u64,
+    /// The deadline, in nanoseconds on this process's clock. A tombstone is discarded at this time.
+    pub(super) ends: u64,
+    /// The immutable header, followed by the bytes of the [`Content`].
+    written: ThinArc<Written, u8>,
+}
+
+/// The immutable header of an entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Written {
+    pub(super) stamp: Stamp,
+    /// The number of its record in the stream of the stamp's origin.
+    pub(super) seq: u64,
+    pub(super) is_gone: bool,
+    key_len: u16,
+    share_len: u16,
+    tags_len: u16,
+}
+
+/// The bytes of an entry. All but the value have less than 64 KiB each.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Content<'a> {
+    pub(super) key: &'a [u8],
+    /// The name of a share; empty for a value that has none.
+    pub(super) share: &'a [u8],
+    /// As [`Tags`] has them.
+    pub(super) tags: &'a [u8],
+    pub(super) value: &'a [u8],
+}
+
+impl Deref for Entry {
+    type Target = Written;
+
+    fn deref(&self) -> &Written {
+        &self.written.header.header
+    }
+}
+
+impl Entry {
+    /// Returns the entry that record `seq` sets, with the deadline `ends`.
+    pub(super) fn new(hash: u64, stamp: Stamp, seq: u64, content: Content<'_>, ends: u64) -> Self {
+        let Content { key, share, tags, value } = content;
+        let [key_len, share_len, tags_len] = [key, share, tags]
+            .map(|bytes| u16::try_from(bytes.len()).expect("invariant: records have no longer"));
+        let written = Written { stamp, seq, is_gone: false, key_len, share_len, tags_len };
+        let bytes = [key, share, tags, value].concat();
+        Self { hash, ends, written: ThinArc::from_header_and_slice(written, &bytes) }
+    }
+
+    /// Returns a tombstone for this entry, to be discarded at `ends`.
+    pub(super) fn gone(&self, ends: u64) -> Self {
+        let written = Written { is_gone: true, tags_len: 0, ..**self };
+        let Content { key, share, .. } = self.content();
+        let name = [key, share].concat();
+        Self { hash: self.hash, ends, written: ThinArc::from_header_and_slice(written, &name) }
+    }
+
+    /// Bytes of its content.
+    pub(super) fn len(&self) -> usize {
+        self.written.slice.len()
+    }
+
+    pub(super) fn content(&self) -> Content<'_> {
+        let bytes = &self.written.slice;
+        let (key, rest) = bytes.split_at(self.key_len.into());
+        let (share, rest) = rest.split_at(self.share_len.into());
+        let (tags, value) = rest.split_at(self.tags_len.into());
+        Content { key, share, tags, value }
+    }
+
+    pub(super) fn key(&self) -> &[u8] {
+        &self.written.slice[..self.key_len.into()]
+    }
+
+    /// The key and the share name, which identify the entry.
+    pub(super) fn name(&self) -> (&[u8], &[u8]) {
+        let Content { key, share, .. } = self.content();
+        (key, share)
+    }
+
+    /// The entry's sort key in a map.
+    pub(super) fn place(&self) -> (u64, (&[u8], &[u8])) {
+        (self.hash, self.name())
+    }
+
+    /// Returns the live entry of the same write in `bucket`, the sorted entries with its hash.
+    pub(super) fn find_in<'a>(&self, bucket: &'a [Self]) -> Option<&'a Self> {
+        let at = bucket.binary_search_by(|one| one.name().cmp(&self.name())).ok()?;
+        Some(&bucket[at]).filter(|one| !one.is_gone && one.dot() == self.dot())
+    }
+
+    pub(super) fn value(&self) -> &[u8] {
+        self.content().value
+    }
+
+    pub(super) fn has_tag(&self, tag: &[u8]) -> bool {
+        let tags = Tags::read(self.content().tags).unwrap_or_default();
+        tags.iter().any(|one| one == tag)
+    }
+
+    pub(super) fn dot(&self) -> Dot {
+        Dot { origin: self.stamp.origin, seq: self.seq }
+    }
+
+    pub(super) fn is_there(&self, now: u64, cleared: u64) -> bool {
+        !self.is_gone && self.ends > now && self.stamp.version > cleared
+    }
+
+    /// The entry's contribution to the fingerprint of its leaf.
+    pub(super) fn print(&self) -> u64 {
+        let Origin { peer, boot } = self.stamp.origin;
+        mix(self.hash ^ mix(self.seq ^ mix(peer.0 ^ boot.0.rotate_left(29))))
+    }
+
+    /// The bytes that the entry counts against the size limit.
+    pub(super) fn size(&self) -> usize {
+        ENTRY_BYTES + self.len()
+    }
+}
+
+/// The tags that any of these has.
+pub(super) fn tags_of(entries: &[Entry]) -> Vec<Box<[u8]>> {
+    let of = |entry: &Entry| {
+        Tags::read(entry.content().tags)
+            .unwrap_or_default()
+            .iter()
+            .map(Box::from)
+            .collect::<Vec<_>>()
+    };
+    let mut all: Vec<Box<[u8]>> = entries.iter().flat_map(of).collect();
+    all.sort_unstable();
+    all.dedup();
+    all.truncate(TAGS_MAX);
+    all
+}

@@ -1,0 +1,109 @@
+//! Rules that give a replicated value one deadline on all replicas.
+//!
+//! A record carries the remaining time to live, and a replica counts it from the record's arrival.
+//! That is never too early, but it is too late by the time in transit. These rules keep that error
+//! from accumulating over many writes, and give all shares of a merged value the same deadline.
+//! `holding::verify` corrects the deadlines of records that arrived late.
+
+use std::time::Duration;
+
+use weft_proto::wire::value::VERSION_MAX;
+
+use super::crdt::is_same_value;
+use super::entry::Entry;
+use super::map::{GONE_KEPT, NEVER, after};
+
+/// The low byte of the version of a write that keeps the current deadline. The record for a plain
+/// value has no spare field for a flag, and anti-entropy preserves the version.
+const KEEPS_DEADLINE: u64 = 0xff;
+/// How much later than the current deadline such a write's own may be, and still be attributed to
+/// transit time. Beyond it, the writer must have seen a different deadline.
+pub(super) const TRANSIT_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the deadline of a value with `lives_ms` left at `now`. Zero means no expiry.
+pub(super) fn deadline(now: u64, lives_ms: u32) -> u64 {
+    if lives_ms == 0 { NEVER } else { after(now, Duration::from_millis(lives_ms.into())) }
+}
+
+/// Returns the lowest version from `least` on that says whether its write keeps the deadline.
+pub(super) fn mark_version(least: u64, keeps_deadline: bool) -> u64 {
+    let version = if keeps_deadline { least | KEEPS_DEADLINE } else { least };
+    let version = version + u64::from(is_keeping(version) != keeps_deadline);
+    version.min(VERSION_MAX)
+}
+
+const fn is_keeping(version: u64) -> bool {
+    version & KEEPS_DEADLINE == KEEPS_DEADLINE
+}
+
+/// Gives a plain value the deadline of the entry that it replaces, if its write keeps the deadline.
+pub(super) fn inherit(entry: &mut Entry, replaced: &Entry) {
+    if is_keeping(entry.stamp.version) && !entry.is_gone && entry.content().share.is_empty() {
+        entry.ends = kept(expires_at(replaced), entry.ends, TRANSIT_MAX);
+    }
+}
+
+/// Returns the deadline of a merged value after the share `new` is added to `shares`.
+///
+/// The latest write decides, as it does with a single writer. If that write keeps the deadline, it
+/// cannot undo a concurrent extension. `transit` is set for a write that keeps the deadline, to the
+/// longest time that it may have been in transit.
+pub(super) fn of_merged(
+    shares: &[&Entry],
+    new: &Entry,
+    transit: Option<Duration>,
+    now: u64,
+) -> u64 {
+    let live = || shares.iter().filter(|share| !share.is_gone && share.ends > now);
+    let (Some(newest), Some(current)) =
+        (live().map(|share| share.stamp).max(), live().map(|share| share.ends).max())
+    else {
+        let expired = shares.iter().map(|share| expires_at(share)).max();
+        return transit.and(expired).map_or(new.ends, |at| kept(at, new.ends, TRANSIT_MAX));
+    };
+    match transit {
+        _ if new.stamp < newest && !is_keeping(newest.version) => current,
+        None if new.stamp > newest => new.ends,
+        None => new.ends.max(current),
+        Some(transit) => kept(current, new.ends, transit).max(current),
+    }
+}
+
+/// Sets the deadlines of `merged`, the result of anti-entropy between `mine` and `theirs`.
+pub(super) fn reconcile(merged: &mut [Entry], mine: &[Entry], theirs: &[Entry]) {
+    let mut values: Vec<Entry> = Vec::new();
+    for entry in merged.iter().filter(|entry| !entry.is_gone) {
+        if !values.iter().any(|value| is_same_value(value, entry)) {
+            values.push(entry.clone());
+        }
+    }
+    for value in &values {
+        let is_part = |entry: &Entry| !entry.is_gone && is_same_value(entry, value);
+        let parts = || merged.iter().filter(|entry| is_part(entry));
+        let has_all = |side: &[Entry]| parts().all(|part| part.find_in(side).is_some());
+        let [here, there] = [mine, theirs].map(|side| {
+            let deadlines = side.iter().filter(|entry| is_part(entry)).map(|entry| entry.ends);
+            deadlines.max().unwrap_or(0)
+        });
+        let newest = parts().max_by_key(|part| part.stamp).unwrap_or(value);
+        let ends = match (has_all(mine), has_all(theirs)) {
+            // Neither deadline is too early, so the earlier one is closer to the truth.
+            (true, true) => here.min(there),
+            (true, false) => here,
+            (false, true) => there,
+            _ if is_keeping(newest.stamp.version) => here.max(there),
+            _ => newest.ends,
+        };
+        merged.iter_mut().filter(|entry| is_part(entry)).for_each(|entry| entry.ends = ends);
+    }
+}
+
+/// Returns the deadline of a value, or for a tombstone the time at which the value ended.
+fn expires_at(entry: &Entry) -> u64 {
+    if entry.is_gone { entry.ends.saturating_sub(after(0, GONE_KEPT)) } else { entry.ends }
+}
+
+/// Returns `current` if `new` is the same deadline, delayed by at most `transit`.
+fn kept(current: u64, new: u64, transit: Duration) -> u64 {
+    if new != NEVER && (current..=after(current, transit)).contains(&new) { current } else { new }
+}

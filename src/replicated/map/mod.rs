@@ -1,0 +1,419 @@
+//! Storage of one replicated namespace: encoded values, ordered by key hash.
+//!
+//! Only the event loop writes, applying versioned writes and anti-entropy results. Any thread can
+//! read. The hash range is divided into 4,096 leaves. Each leaf has a fingerprint, which two
+//! replicas compare to find where they differ.
+//!
+//! A deleted or expired value leaves a tombstone for one minute, so that older writes that arrive
+//! late lose against it. Correctness does not depend on tombstones: see `seen`.
+//!
+//! The cost of a write or an expiry is logarithmic in the size of the map. No application code runs
+//! under its locks.
+
+mod join;
+mod shard;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry::Occupied;
+use std::mem;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use weft_cache::sync::drop_later;
+
+pub(super) use self::join::Joined;
+use self::shard::Shard;
+use super::causal_context::Dot;
+use super::entry::{Entry, Stamp};
+use super::expiry;
+use super::history::History;
+
+/// The highest bits of a hash select its leaf (W-70).
+const LEAF_BITS: u32 = 12;
+pub(super) const LEAVES: usize = 1 << LEAF_BITS;
+/// The number of locks. A shard is also one group of leaves in anti-entropy.
+const SHARDS: usize = 64;
+const LEAVES_PER_SHARD: usize = LEAVES / SHARDS;
+/// How long a tombstone is kept.
+pub(super) const GONE_KEPT: Duration = Duration::from_secs(60);
+/// The memory limit for tombstones. Above it, no new ones are kept.
+const GONE_BYTES_MAX: usize = 16 << 20;
+/// The deadline of a value that does not expire.
+pub(super) const NEVER: u64 = u64::MAX;
+
+/// The entries with one hash, sorted by key and share name.
+pub(super) type Bucket = SmallVec<[Entry; 2]>;
+
+/// The number of entries for each pair of deadline and hash, except those that never expire.
+type Deadlines = BTreeMap<(u64, u64), u32>;
+
+#[derive(Debug)]
+pub(crate) struct Map {
+    shards: Box<[RwLock<Shard>]>,
+    /// Locked after a shard, never before.
+    deadlines: Mutex<Deadlines>,
+    /// Entries with this version or a lower one are deleted.
+    cleared: AtomicU64,
+    count: AtomicUsize,
+    bytes: AtomicUsize,
+    /// The bytes of all tombstones.
+    gone: AtomicUsize,
+    history: Option<History>,
+}
+
+pub(super) const fn leaf_of(hash: u64) -> usize {
+    (hash >> (u64::BITS - LEAF_BITS)) as usize
+}
+
+const fn shard_of(hash: u64) -> usize {
+    leaf_of(hash) / LEAVES_PER_SHARD
+}
+
+/// The first and the last hash of a leaf.
+pub(super) const fn hashes_of(leaf: usize) -> (u64, u64) {
+    let first = (leaf as u64) << (u64::BITS - LEAF_BITS);
+    (first, first | (u64::MAX >> LEAF_BITS))
+}
+
+impl Map {
+    pub(super) fn new(history: Option<History>) -> Self {
+        Self {
+            shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
+            deadlines: Mutex::default(),
+            cleared: AtomicU64::new(0),
+            count: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            gone: AtomicUsize::new(0),
+            history,
+        }
+    }
+
+    pub(super) const fn history(&self) -> Option<&History> {
+        self.history.as_ref()
+    }
+
+    /// The number of values, including expired ones that [`expire`](Self::expire) has not removed.
+    pub(super) fn len(&self) -> usize {
+        self.count.load(Relaxed)
+    }
+
+    /// The size of the values that [`len`](Self::len) counts.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    pub(super) fn cleared(&self) -> u64 {
+        self.cleared.load(Relaxed)
+    }
+
+    /// Returns the live entries of a key in a hash range, which must lie within one leaf.
+    pub(crate) fn all(&self, hashes: (u64, u64), key: &[u8], now: u64) -> Vec<Entry> {
+        let shard = self.read(shard_of(hashes.0));
+        let of_key = shard.range(hashes).filter(|entry| entry.key() == key);
+        of_key.filter(|entry| entry.is_there(now, self.cleared())).cloned().collect()
+    }
+
+    /// Returns all entries with a hash, including tombstones and expired values.
+    pub(super) fn bucket(&self, hash: u64) -> Bucket {
+        let shard = self.read(shard_of(hash));
+        shard.bucket(&shard.locate(hash)).into()
+    }
+
+    /// Changes the entries with a hash, atomically for readers. `change` must keep them sorted.
+    pub(super) fn edit<R>(&self, hash: u64, change: impl FnOnce(&mut Bucket) -> R) -> R {
+        let mut shard = self.write(shard_of(hash));
+        let position = shard.locate(hash);
+        let (before, mut after) = (shard.bucket(&position), Bucket::new());
+        before.iter().for_each(|entry| after.push(entry.clone()));
+        let result = change(&mut after);
+        let is_same = |(old, new): (&Entry, &Entry)| {
+            old.ends == new.ends && old.is_gone == new.is_gone && old.dot() == new.dot()
+        };
+        if before.len() != after.len() || !before.iter().zip(after.iter()).all(is_same) {
+            let mut print = 0;
+            for entry in after.as_slice() {
+                print ^= self.count_in(entry);
+            }
+            for entry in before {
+                print ^= self.count_out(entry);
+                self.unschedule(entry);
+            }
+            shard.replace(hash, position, after, print);
+        }
+        result
+    }
+
+    /// Removes the entries of a key that `is_it` selects, from a hash range within one leaf.
+    pub(super) fn take(&self, hashes: (u64, u64), key: &[u8], is_it: impl Fn(&Entry) -> bool) {
+        let goes = |entry: &Entry| entry.key() == key && is_it(entry);
+        let shard = self.read(shard_of(hashes.0));
+        let found: Vec<u64> = shard.range(hashes).filter(|e| goes(e)).map(|e| e.hash).collect();
+        drop(shard);
+        for hash in found {
+            self.edit(hash, |bucket| bucket.retain(|entry| !goes(entry)));
+        }
+    }
+
+    /// Applies a write. Returns the record of the replaced entry, or the stamp of a later write
+    /// that stays in place.
+    pub(super) fn put(&self, entry: Entry) -> Result<Option<Dot>, Stamp> {
+        self.edit(entry.hash, |bucket| self.put_into(bucket, entry))
+    }
+
+    /// Like [`put`](Self::put), within an [`edit`](Self::edit).
+    pub(super) fn put_into(
+        &self,
+        bucket: &mut Bucket,
+        mut entry: Entry,
+    ) -> Result<Option<Dot>, Stamp> {
+        if entry.stamp.version <= self.cleared() {
+            return Ok(None);
+        }
+        let (at, replaced) = match bucket.binary_search_by(|one| one.name().cmp(&entry.name())) {
+            Ok(at) if bucket[at].stamp >= entry.stamp => return Err(bucket[at].stamp),
+            Ok(at) => (at, Some(bucket.remove(at))),
+            Err(at) => (at, None),
+        };
+        if let Some(replaced) = &replaced {
+            expiry::inherit(&mut entry, replaced);
+        }
+        self.remember(&entry);
+        if !entry.is_gone || self.has_room_for_gone() {
+            bucket.insert(at, entry);
+        }
+        Ok(replaced.as_ref().map(Entry::dot))
+    }
+
+    /// Permanently deletes all entries with this version or a lower one.
+    pub(super) fn clear(&self, version: u64) {
+        if version <= self.cleared.fetch_max(version, Relaxed) {
+            return;
+        }
+        self.history.iter().for_each(|history| history.note_clear(version));
+        // Few entries survive, so rebuilding is cheaper than removing the others one by one.
+        let (deadlines, mut removed) = (mem::take(&mut *self.deadlines()), Vec::new());
+        for at in 0..SHARDS {
+            let mut shard = self.write(at);
+            let entries = mem::take(&mut *shard).into_entries();
+            for bucket in entries.chunk_by(|one, next| one.hash == next.hash) {
+                for entry in bucket {
+                    self.count_out(entry);
+                }
+                let kept = bucket.iter().filter(|entry| entry.stamp.version > version);
+                let kept: Bucket = kept.cloned().collect();
+                if let Some(hash) = kept.first().map(|entry| entry.hash) {
+                    let print = kept.iter().fold(0, |all, entry| all ^ self.count_in(entry));
+                    let position = shard.locate(hash);
+                    shard.replace(hash, position, kept, print);
+                }
+            }
+            removed.push(entries);
+        }
+        // Freeing a million values would stall the event loop.
+        drop_later((deadlines, removed));
+    }
+
+    /// The earliest time at which [`expire`](Self::expire) has work to do.
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.deadlines().first_key_value().map(|(&(ends, _), _)| ends)
+    }
+
+    /// Turns expired values into tombstones and discards old tombstones, for at most `limit`
+    /// hashes. Passes the record of each discarded entry to `forgotten`. Returns whether more are
+    /// due.
+    pub(super) fn expire(&self, now: u64, limit: usize, mut forgotten: impl FnMut(Dot)) -> bool {
+        let next = || {
+            let first = self.deadlines().first_key_value().map(|(&first, _)| first);
+            first.filter(|&(ends, _)| ends <= now).map(|(_, hash)| hash)
+        };
+        let mut stays = |entry: &mut Entry| {
+            if entry.ends > now {
+                return true;
+            }
+            let until = gone_until(entry.ends);
+            if entry.is_gone || until <= now || !self.has_room_for_gone() {
+                forgotten(entry.dot());
+                return false;
+            }
+            *entry = entry.gone(until);
+            true
+        };
+        for hash in std::iter::from_fn(next).take(limit) {
+            self.edit(hash, |bucket| bucket.retain(&mut stays));
+        }
+        next().is_some()
+    }
+
+    /// The fingerprint of a leaf.
+    pub(super) fn print(&self, leaf: usize) -> u64 {
+        self.prints(leaf / LEAVES_PER_SHARD)[leaf % LEAVES_PER_SHARD]
+    }
+
+    /// The fingerprints of the leaves in one of the 64 groups.
+    pub(super) fn prints(&self, group: usize) -> [u64; LEAVES_PER_SHARD] {
+        self.read(group).prints()
+    }
+
+    /// Passes the live entries in a hash range to `take`, one hash at a time, until it returns
+    /// `false`.
+    pub(super) fn walk(
+        &self,
+        (lo, hi): (u64, u64),
+        now: u64,
+        mut take: impl FnMut(u64, &[Entry]) -> bool,
+    ) {
+        let (mut next, mut live) = (Some(lo), Vec::new());
+        // The lock is released after each chunk, so that a long walk does not block the writer.
+        while let Some(from) = next.filter(|&from| from <= hi) {
+            let shard = self.read(shard_of(from));
+            let (entries, next_chunk) = shard.chunk_from(from);
+            let buckets = entries.chunk_by(|one, next| one.hash == next.hash);
+            for bucket in buckets.take_while(|bucket| bucket[0].hash <= hi) {
+                live.clear();
+                live.extend(bucket.iter().filter(|e| e.is_there(now, self.cleared())).cloned());
+                if !live.is_empty() && !take(bucket[0].hash, &live) {
+                    return;
+                }
+            }
+            next = next_chunk.or_else(|| (from | (u64::MAX / SHARDS as u64)).checked_add(1));
+        }
+    }
+
+    fn read(&self, shard: usize) -> RwLockReadGuard<'_, Shard> {
+        self.shards[shard].read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self, shard: usize) -> RwLockWriteGuard<'_, Shard> {
+        self.shards[shard].write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn deadlines(&self) -> MutexGuard<'_, Deadlines> {
+        self.deadlines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds an entry to the totals and the deadline index. Returns its part of the fingerprint.
+    fn count_in(&self, entry: &Entry) -> u64 {
+        if entry.ends != NEVER {
+            *self.deadlines().entry((entry.ends, entry.hash)).or_default() += 1;
+        }
+        if entry.is_gone {
+            self.gone.fetch_add(entry.size(), Relaxed);
+            return 0;
+        }
+        self.count.fetch_add(1, Relaxed);
+        self.bytes.fetch_add(entry.size(), Relaxed);
+        entry.print()
+    }
+
+    /// Removes an entry from the totals. Returns its part of the fingerprint.
+    fn count_out(&self, entry: &Entry) -> u64 {
+        if entry.is_gone {
+            self.gone.fetch_sub(entry.size(), Relaxed);
+            return 0;
+        }
+        self.count.fetch_sub(1, Relaxed);
+        self.bytes.fetch_sub(entry.size(), Relaxed);
+        entry.print()
+    }
+
+    /// Removes an entry from the deadline index.
+    fn unschedule(&self, entry: &Entry) {
+        if entry.ends != NEVER
+            && let Occupied(mut count) = self.deadlines().entry((entry.ends, entry.hash))
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    fn remember(&self, entry: &Entry) {
+        self.history.iter().for_each(|history| history.note(entry));
+    }
+
+    fn has_room_for_gone(&self) -> bool {
+        self.gone.load(Relaxed) < GONE_BYTES_MAX
+    }
+}
+
+impl Drop for Map {
+    fn drop(&mut self) {
+        // The event loop may hold the last reference.
+        let deadlines = mem::take(&mut *self.deadlines());
+        drop_later((mem::take(&mut self.shards), deadlines));
+    }
+}
+
+/// Returns the instant `time` after `now`, in nanoseconds.
+pub(super) fn after(now: u64, time: Duration) -> u64 {
+    now.saturating_add(u64::try_from(time.as_nanos()).unwrap_or(NEVER))
+}
+
+/// Returns when the tombstone of a value that was deleted at `now` is discarded.
+pub(super) fn gone_until(now: u64) -> u64 {
+    after(now, GONE_KEPT)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use weft_proto::id::{Boot, Origin, PeerId};
+    use weft_proto::rng::mix;
+
+    use super::*;
+
+    const SECOND: u64 = 1_000_000_000;
+
+    /// Half of the keys share a leaf, as the fields of a large map do.
+    fn hash_of(key: u16) -> u64 {
+        if key.is_multiple_of(2) { mix(key.into()) } else { u64::from(key / 4) }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(12))]
+
+        #[test]
+        fn map_matches_model_through_writes_expiry_and_clear(
+            writes in prop::collection::vec((0..3_000_u16, 0..200_u64, 0..1_500_u16), 1..3_000),
+        ) {
+            let (map, mut model) = (Map::new(None), BTreeMap::new());
+            for (step, (key, ttl, action)) in (1_u64..).zip(writes) {
+                let (now, version) = (step * SECOND / 10, step << 8);
+                let stamp = Stamp { version, origin: Origin { peer: PeerId(1), boot: Boot(1) } };
+                let content = Content { key: &key.to_be_bytes(), ..Content::default() };
+                let ends = if ttl < 100 { NEVER } else { now + ttl * SECOND };
+                let entry = Entry::new(hash_of(key), stamp, step, content, ends);
+                if action == 0 {
+                    map.clear(version / 2);
+                    model.retain(|_, kept: &mut Entry| kept.stamp.version > version / 2);
+                } else if action < 200 {
+                    map.put(entry.gone(gone_until(now))).unwrap();
+                    model.remove(&(entry.hash, key));
+                } else {
+                    map.put(entry.clone()).unwrap();
+                    model.insert((entry.hash, key), entry);
+                }
+                prop_assert!(!map.expire(now, usize::MAX, drop));
+                if step % 100 != 1 {
+                    continue;
+                }
+                model.retain(|_, entry| entry.ends > now);
+                let (mut found, mut prints) = (Vec::new(), vec![0; LEAVES]);
+                map.walk((0, u64::MAX), now, |_, entries| {
+                    found.extend(entries.iter().map(Entry::dot));
+                    true
+                });
+                model.values().for_each(|entry| prints[leaf_of(entry.hash)] ^= entry.print());
+                prop_assert_eq!(found, model.values().map(Entry::dot).collect::<Vec<_>>());
+                prop_assert_eq!(map.bytes(), model.values().map(Entry::size).sum::<usize>());
+                prop_assert!((0..SHARDS).flat_map(|group| map.prints(group)).eq(prints));
+            }
+            map.expire(NEVER - 1, usize::MAX, drop);
+            prop_assert_eq!((map.next_deadline(), map.gone.load(Relaxed)), (None, 0));
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Metadata of replicated values.
+
+use std::time::{Duration, SystemTime};
+
+use weft_proto::id::Origin;
+
+use super::entry::{Entry, tags_of};
+use super::history::time_of;
+use super::map::NEVER;
+
+/// Identifies a record in the mesh, in the same terms as [`Applied`](crate::Applied).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_structs, reason = "nothing else tells records apart")]
+pub struct RecordId {
+    /// The ID of the peer that published the record.
+    pub peer: u64,
+    /// The generation of that peer, which increases when it restarts.
+    pub boot: u64,
+    /// The sequence number of the record within that generation.
+    pub seq: u64,
+}
+
+impl RecordId {
+    fn of(entry: &Entry) -> Self {
+        let Origin { peer, boot } = entry.stamp.origin;
+        Self { peer: peer.0, boot: boot.0, seq: entry.seq }
+    }
+}
+
+/// Metadata of a replicated value, returned by [`Replicated::meta`](crate::Replicated::meta).
+///
+/// There is no last-access time, because reads are not recorded.
+#[doc(alias = "HeldMeta")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicatedMeta {
+    /// The time of the last write, on the writer's wall clock.
+    pub written_at: SystemTime,
+    /// The record that set the value, or one record per writer for a merged value. Together they
+    /// form the value's vector clock.
+    pub records: Vec<RecordId>,
+    /// The remaining time to live, or `None` if the value does not expire.
+    pub ends_in: Option<Duration>,
+    /// The [tags](crate::ReplicatedWrite::tag) of the value.
+    pub tags: Vec<Vec<u8>>,
+    /// The encoded size of the value in bytes.
+    pub bytes: usize,
+}
+
+impl ReplicatedMeta {
+    pub(super) fn of(entries: &[Entry], now: u64) -> Option<Self> {
+        let newest = entries.iter().max_by_key(|entry| entry.stamp)?;
+        let ends = entries.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);
+        Some(Self {
+            written_at: time_of(newest.stamp.version),
+            records: entries.iter().map(RecordId::of).collect(),
+            ends_in: ends.map(|ends| Duration::from_nanos(ends.saturating_sub(now))),
+            tags: tags_of(entries).into_iter().map(Vec::from).collect(),
+            bytes: entries.iter().map(|entry| entry.value().len()).sum(),
+        })
+    }
+}

@@ -1,0 +1,282 @@
+//! Snapshot files, which preserve a replica's values when all replicas stop.
+//!
+//! A snapshot includes the causal context, so a restored replica behaves like one that was
+//! partitioned when the snapshot was taken. It catches up by anti-entropy, and values deleted in
+//! the meantime do not reappear.
+//!
+//! The context covers the records of all namespaces. Restored into the wrong namespace, it would
+//! claim that every value there was seen and deleted, and the other replicas would delete them too.
+//! Version 3 therefore records the namespace. A version 2 file cannot be verified, so only its
+//! values are restored, without the context and the last `clear`. It can then delete nothing.
+//! Running replicas still remove the values they have deleted, but a deletion that is known only to
+//! version 2 files is undone by an older file that has the value.
+//!
+//! The first byte of each [block](crate::snapshot::blocks) is its type: 0 header, 1 ranges of the
+//! causal context, 2 entries in wire format, 3 trailer.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use weft_proto::id::KeyHasher;
+use weft_proto::rng::mix;
+use weft_proto::wire::bytes::{Reader, Write as _};
+use weft_proto::wire::value::RecordRanges;
+
+use super::causal_context::Seen;
+use super::entry::Entry;
+use super::map::{LEAVES, Map};
+use super::message::{put_entry, take_old_entries};
+use super::namespace::Opened;
+use crate::log;
+use crate::snapshot::{
+    BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, calendar, corrupt, invalid,
+    put_block,
+};
+use weft_cache::TimeSource;
+
+const HEADER: u8 = 0;
+const CONTEXT: u8 = 1;
+const ENTRIES: u8 = 2;
+const TRAILER: u8 = 3;
+
+const FORMAT: Format =
+    Format { name: "replica snapshot", magic: b"weft held 2\n", trailer: TRAILER, version: 3 };
+
+/// A replica's causal context, and the greatest version that it knows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Noted {
+    pub(super) seen: Seen,
+    pub(super) greatest: u64,
+}
+
+/// A snapshot of a replica that is ready to be written to a file.
+///
+/// Created by [`Replicated::snapshot`](crate::Replicated::snapshot). It does not copy the values,
+/// so the file may include later writes.
+#[derive(Debug)]
+#[must_use = "the snapshot is not saved until you call `write_to`"]
+pub struct Snapshot {
+    pub(super) opened: Arc<Opened>,
+    pub(super) noted: Noted,
+    pub(super) owner: Owner,
+    pub(super) hasher: KeyHasher,
+    pub(super) time: TimeSource,
+}
+
+impl Snapshot {
+    /// Returns a fingerprint that changes when the values change.
+    ///
+    /// It describes the values at the time of this call, even for an older `Snapshot`. A periodic
+    /// save can skip [`write_to`](Self::write_to) if the fingerprint is unchanged.
+    #[doc(alias("fingerprint", "checksum"))]
+    #[must_use]
+    pub fn print(&self) -> u64 {
+        let map = &self.opened.space.map;
+        (0..LEAVES).fold(self.noted.greatest, |all, leaf| mix(all ^ map.print(leaf)))
+    }
+
+    /// Writes the snapshot to `path` and returns the number of values written.
+    ///
+    /// The file is replaced atomically: if the write fails or the process exits, the previous file
+    /// remains. Temporary files that killed processes left beside it are removed. Only the owner
+    /// can read the file. This method blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// - [`AlreadyExists`](io::ErrorKind::AlreadyExists) if `path` holds another kind of file, or a
+    ///   snapshot of another cluster, region, namespace, codec or merge function. It is left as is.
+    /// - Any error from the file system.
+    pub fn write_to(&self, path: impl AsRef<Path>) -> io::Result<u64> {
+        let (path, space) = (path.as_ref(), &self.opened.space);
+        // Otherwise a slow write could replace the file of a later one.
+        let _saving = space.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_legacy = false;
+        blocks::check_replaceable(path, &FORMAT, &self.hasher, &self.owner, |header, trailer| {
+            is_legacy = trailer.owner.is_none();
+            Header::decode(header, &space.terms).map(drop)
+        })?;
+        if is_legacy {
+            self.back_up_if_unrelated(path)?;
+        }
+        atomic_file::remove_abandoned(path, FORMAT.magic);
+        atomic_file::replace(path, |file| self.write(file))
+    }
+
+    /// Keeps a copy of a version 2 file if most of its values are not in this replica, because it
+    /// may then be the only snapshot of another namespace.
+    fn back_up_if_unrelated(&self, path: &Path) -> io::Result<()> {
+        let (space, now) = (&self.opened.space, self.time.now().as_nanos());
+        let mut blocks = Blocks::open(path, &FORMAT, &self.hasher)?;
+        let header = Header::decode(&blocks.next()?, &space.terms)?;
+        let (mut present, mut absent) = (0_u64, 0_u64);
+        let read = read_body(&mut blocks, &header, now, |entry| {
+            let mut is_present = false;
+            space.map.walk((entry.hash, entry.hash), now, |_, entries| {
+                is_present = entries.iter().any(|own| own.dot() == entry.dot());
+                false
+            });
+            *if is_present { &mut present } else { &mut absent } += 1;
+        });
+        if read.is_ok() && absent <= present {
+            return Ok(());
+        }
+        let backup =
+            atomic_file::with_suffix(path, &format!(".{}.v2", header.saved_at.as_millis()));
+        // An earlier attempt to save may have made it.
+        if !backup.try_exists()? {
+            fs::hard_link(path, &backup).or_else(|_| fs::copy(path, &backup).map(drop))?;
+            let (namespace, backup) = (space.name.to_string(), backup.display().to_string());
+            log::warn!(
+                namespace,
+                backup,
+                "most values of the previous snapshot are not in this namespace, so it may belong \
+                 to another one; delete the backup if it does not"
+            );
+        }
+        Ok(())
+    }
+
+    fn write(&self, file: &mut impl io::Write) -> io::Result<u64> {
+        let (hasher, map) = (&self.hasher, &self.opened.space.map);
+        file.write_all(FORMAT.magic)?;
+        // All remaining lifetimes are relative to the header's time, however long the save takes.
+        let (saved_at, now) = (calendar(), self.time.now().as_nanos());
+        let header = Header { saved_at, greatest: self.noted.greatest, cleared: map.cleared() };
+        put_block(file, hasher, &header.encode(&self.opened.space.terms))?;
+        let mut block = vec![CONTEXT];
+        for range in self.noted.seen.after(None) {
+            block.extend(RecordRanges::bytes(&[range]));
+            if block.len() >= BLOCK_BYTES {
+                put_block(file, hasher, &block)?;
+                block.truncate(1);
+            }
+        }
+        put_block(file, hasher, &block)?;
+        let (mut count, mut next) = (0, Some(0));
+        while let Some(from) = next.take() {
+            let mut blocks = vec![vec![ENTRIES]];
+            map.walk((from, u64::MAX), now, |hash, alike| {
+                for entry in alike {
+                    if blocks.last().is_none_or(|block| block.len() >= BLOCK_BYTES) {
+                        blocks.push(vec![ENTRIES]);
+                    }
+                    blocks.last_mut().into_iter().for_each(|block| put_entry(block, entry, now));
+                }
+                count += alike.len() as u64;
+                let is_full = blocks[0].len() >= BLOCK_BYTES;
+                if is_full {
+                    next = hash.checked_add(1);
+                }
+                !is_full
+            });
+            blocks.iter().try_for_each(|block| put_block(file, hasher, block))?;
+        }
+        put_block(file, hasher, &Trailer::encode(&FORMAT, count, &self.owner))?;
+        Ok(count)
+    }
+}
+
+/// The first block of a file. It ends with the names of the codec and merge function, the *terms*.
+struct Header {
+    /// Wall-clock time.
+    saved_at: Duration,
+    /// The greatest version that the replica knew.
+    greatest: u64,
+    /// The version of the last `clear`.
+    cleared: u64,
+}
+
+impl Header {
+    fn encode(&self, terms: &str) -> Vec<u8> {
+        let mut block = vec![HEADER];
+        block.put_u64(u64::try_from(self.saved_at.as_millis()).unwrap_or(u64::MAX));
+        block.put_u64(self.greatest);
+        block.put_u64(self.cleared);
+        block.extend_from_slice(terms.as_bytes());
+        block
+    }
+
+    /// Fails if the file was written with other `terms`.
+    fn decode(block: &[u8], terms: &str) -> io::Result<Self> {
+        let mut reader = Reader::new(block.strip_prefix(&[HEADER]).ok_or_else(|| corrupt(()))?);
+        let mut number = || reader.u64().map_err(corrupt);
+        let saved_at = Duration::from_millis(number()?);
+        let (greatest, cleared) = (number()?, number()?);
+        if reader.rest() != terms.as_bytes() {
+            let theirs = String::from_utf8_lossy(reader.rest());
+            return Err(invalid(&format!(
+                "the file was written with a different codec or merge function, {theirs:?}"
+            )));
+        }
+        Ok(Self { saved_at, greatest, cleared })
+    }
+}
+
+/// Reads a file of [`Snapshot::write_to`] into an empty map. A missing file restores nothing.
+///
+/// The caller must discard the map after an error.
+pub(super) fn restore(
+    path: &Path,
+    (hasher, owner): (&KeyHasher, &Owner),
+    (map, terms): (&Map, &str),
+    now: u64,
+) -> io::Result<Noted> {
+    atomic_file::remove_abandoned(path, FORMAT.magic);
+    let mut blocks = match Blocks::open(path, &FORMAT, hasher) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Noted::default()),
+        blocks => blocks?,
+    };
+    let (header, trailer) = (blocks.next()?, blocks.trailer()?);
+    owner.check(&trailer)?;
+    let header = Header::decode(&header, terms)?;
+    let is_verified = trailer.owner.is_some();
+    if is_verified {
+        map.clear(header.cleared);
+    }
+    let mut noted = read_body(&mut blocks, &header, now, |entry| {
+        let _ = map.put(entry); // Fails only if the file also has a newer write of the key.
+    })?;
+    if !is_verified {
+        noted.seen = Seen::default();
+        let file = path.display().to_string();
+        log::info!(file, "snapshot records no namespace; restoring its values, not its deletions");
+    }
+    Ok(noted)
+}
+
+/// Reads the blocks after the header, and passes each unexpired entry to `visit`.
+fn read_body(
+    blocks: &mut Blocks<'_>,
+    header: &Header,
+    now: u64,
+    mut visit: impl FnMut(Entry),
+) -> io::Result<Noted> {
+    let age = calendar().saturating_sub(header.saved_at);
+    let mut noted = Noted { seen: Seen::default(), greatest: header.greatest.max(header.cleared) };
+    let mut count = 0;
+    loop {
+        let block = blocks.next()?;
+        let payload = &block[1..];
+        match block[0] {
+            CONTEXT => {
+                let ranges = RecordRanges::read(payload).ok_or_else(|| corrupt(()))?;
+                ranges.ranges().for_each(|range| noted.seen.insert(range));
+            }
+            ENTRIES => {
+                for entry in take_old_entries(payload, now, age).map_err(corrupt)? {
+                    count += 1;
+                    // The replica accepted writes while the file was written.
+                    noted.greatest = noted.greatest.max(entry.stamp.version);
+                    if entry.ends > now {
+                        visit(entry);
+                    }
+                }
+            }
+            TRAILER if Reader::new(payload).u64().map_err(corrupt)? == count => return Ok(noted),
+            other => return Err(corrupt(other)),
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Per-key policies: overrides of a cache's settings, selected by glob pattern.
+//!
+//! The most specific matching pattern wins. The cache's own settings apply to all other keys, and
+//! to any setting that the policy leaves unset.
+
+use std::mem;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use thiserror::Error;
+use weft_cache::sync::Home;
+use weft_cache::{InvalidPattern, KeyPolicy, Pattern, Times};
+
+use crate::cache::{Cache, Shared};
+
+/// Patterns that one cache can have policies for.
+pub(super) const POLICIES_MAX: usize = 255;
+
+/// Overrides of a cache's settings for the keys that match a pattern.
+///
+/// Install a policy with [`CacheBuilder::policy`](crate::CacheBuilder::policy) or
+/// [`Cache::set_policies`]. Anything that it leaves unset is taken from the cache's setting of the
+/// same name.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[must_use = "a policy has no effect unless it is passed to a cache"]
+pub struct Policy {
+    ttl: Option<Duration>,
+    growth: Option<(f32, Duration)>,
+    idle: Option<Duration>,
+    jitter: Option<f32>,
+    grace: Option<Duration>,
+    pub(super) refresh_ahead: Option<f32>,
+    pub(crate) soft_timeout: Option<Duration>,
+    pub(crate) retry_after: Option<Duration>,
+    is_local: bool,
+}
+
+impl Policy {
+    /// Creates a policy that overrides nothing.
+    pub const fn new() -> Self {
+        Self {
+            ttl: None,
+            growth: None,
+            idle: None,
+            jitter: None,
+            grace: None,
+            refresh_ahead: None,
+            soft_timeout: None,
+            retry_after: None,
+            is_local: false,
+        }
+    }
+
+    /// Overrides [`CacheBuilder::time_to_live`](crate::CacheBuilder::time_to_live).
+    pub const fn time_to_live(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
+    }
+
+    /// Overrides [`CacheBuilder::time_to_live_grows`](crate::CacheBuilder::time_to_live_grows).
+    pub const fn time_to_live_grows(mut self, factor: f32, max: Duration) -> Self {
+        self.growth = Some((factor, max));
+        self
+    }
+
+    /// Overrides [`CacheBuilder::time_to_idle`](crate::CacheBuilder::time_to_idle).
+    pub const fn time_to_idle(mut self, idle: Duration) -> Self {
+        self.idle = Some(idle);
+        self
+    }
+
+    /// Overrides [`CacheBuilder::jitter`](crate::CacheBuilder::jitter).
+    pub const fn jitter(mut self, part: f32) -> Self {
+        self.jitter = Some(part);
+        self
+    }
+
+    /// Overrides [`CacheBuilder::grace`](crate::CacheBuilder::grace).
+    ///
+    /// [`Duration::ZERO`] disables the grace period for these keys.
+    pub const fn grace(mut self, grace: Duration) -> Self {
+        self.grace = Some(grace);
+        self
+    }
+
+    /// Overrides [`LoadingBuilder::refresh_ahead`](crate::LoadingBuilder::refresh_ahead).
+    pub const fn refresh_ahead(mut self, part: f32) -> Self {
+        self.refresh_ahead = Some(part);
+        self
+    }
+
+    /// Overrides [`LoadingBuilder::soft_timeout`](crate::LoadingBuilder::soft_timeout).
+    ///
+    /// Fetches of several keys at once always use the cache's soft timeout.
+    pub const fn soft_timeout(mut self, timeout: Duration) -> Self {
+        self.soft_timeout = Some(timeout);
+        self
+    }
+
+    /// Overrides [`LoadingBuilder::retry_after`](crate::LoadingBuilder::retry_after).
+    pub const fn retry_after(mut self, time: Duration) -> Self {
+        self.retry_after = Some(time);
+        self
+    }
+
+    /// Stops single-key writes and invalidations of these keys from being published to other peers.
+    ///
+    /// Other peers' invalidations still apply to these keys. Group writes, invalidations by tag,
+    /// prefix or pattern, and invalidations that have targets or wait for acknowledgements are
+    /// always published.
+    pub const fn local(mut self) -> Self {
+        self.is_local = true;
+        self
+    }
+
+    fn check(&self, pattern: &[u8]) -> Result<(), PolicyError> {
+        let is_part = |part: Option<f32>| part.is_none_or(|part| (0.0..=1.0).contains(&part));
+        let grows = self.growth.is_none_or(|(factor, _)| factor > 1.0 && factor.is_finite());
+        let what = match () {
+            () if !is_part(self.jitter) => "jitter must be between 0 and 1",
+            () if !is_part(self.refresh_ahead) => "refresh_ahead must be between 0 and 1",
+            () if !grows => "the time_to_live_grows factor must be finite and greater than 1",
+            () => return Ok(()),
+        };
+        Err(PolicyError::OutOfRange { pattern: String::from_utf8_lossy(pattern).into(), what })
+    }
+
+    fn times(&self) -> Times {
+        let Self { idle, grace, refresh_ahead, .. } = *self;
+        Times { idle, grace, growth: self.growth.map(|(factor, _)| factor), refresh_ahead }
+    }
+}
+
+/// An error returned when a set of policies is invalid. No policy was changed.
+#[derive(Clone, Debug, PartialEq, Error)]
+#[non_exhaustive]
+pub enum PolicyError {
+    /// A pattern is invalid.
+    #[error("invalid policy pattern {pattern:?}: {error}")]
+    Pattern {
+        /// The invalid pattern.
+        pattern: String,
+        /// The reason why it is invalid.
+        error: InvalidPattern,
+    },
+    /// Two policies have the same pattern.
+    #[error("duplicate policy for pattern {pattern:?}; merge the policies into one")]
+    Twice {
+        /// The duplicated pattern.
+        pattern: String,
+    },
+    /// There are more than 255 policies.
+    #[error("too many policies: {policies}, the limit is 255")]
+    TooMany {
+        /// The number of policies given.
+        policies: usize,
+    },
+    /// A setting is outside its valid range.
+    #[error("invalid policy for {pattern:?}: {what}")]
+    OutOfRange {
+        /// The policy's pattern.
+        pattern: String,
+        /// A description of the setting and its valid range.
+        what: &'static str,
+    },
+    /// A policy sets a grace period, but the cache has a
+    /// [`max_staleness`](crate::CacheBuilder::max_staleness) and so cannot serve stale values.
+    #[error("invalid policy for {pattern:?}: grace cannot be combined with max_staleness")]
+    StaleAndBounded {
+        /// The policy's pattern.
+        pattern: String,
+    },
+}
+
+/// A policy, and whose it is.
+#[derive(Clone, Debug)]
+struct Rule {
+    text: Box<[u8]>,
+    pattern: Pattern,
+    number: u8,
+    policy: Policy,
+}
+
+/// The policies of one cache.
+#[derive(Debug)]
+pub(crate) struct Rules {
+    /// The most special first. Held for a moment, and under no other's code.
+    rules: RwLock<Arc<[Rule]>>,
+    /// Which pattern had which number last, the longest unused first. Locked before the rules.
+    numbers: Mutex<Vec<(Box<[u8]>, u8)>>,
+    any: AtomicBool,
+    home: Home,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        let (rules, numbers) = (RwLock::default(), Mutex::default());
+        Self { rules, numbers, any: AtomicBool::new(false), home: Home::here() }
+    }
+}
+
+/// Patterns and their policies, as they are set.
+pub(crate) type Named = Vec<(Box<[u8]>, Policy)>;
+
+impl Rules {
+    /// The policy of a key, and its number.
+    pub(crate) fn of(&self, key: &[u8]) -> Option<(u8, Policy)> {
+        if !self.any.load(Relaxed) {
+            return None;
+        }
+        let rules = if self.home.is_here() {
+            Arc::clone(&self.rules.read().unwrap_or_else(PoisonError::into_inner))
+        } else {
+            // Somebody may have been changing them as the process was forked.
+            Arc::clone(&*self.rules.try_read().ok()?)
+        };
+        // What takes too long to compare is no match: a key is to be published, if in doubt.
+        let rule = rules.iter().find(|rule| rule.pattern.compare(key) == Some(true))?;
+        Some((rule.number, rule.policy))
+    }
+
+    /// Returns the policy that was set for exactly this pattern.
+    pub(crate) fn with_pattern(&self, pattern: &[u8]) -> Option<Policy> {
+        let rules = self.rules.read().unwrap_or_else(PoisonError::into_inner);
+        rules.iter().find(|rule| *rule.text == *pattern).map(|rule| rule.policy)
+    }
+
+    /// How a key is stored.
+    pub(crate) fn key_policy(&self, key: &[u8]) -> KeyPolicy {
+        self.of(key).map_or_else(KeyPolicy::default, |(number, policy)| KeyPolicy {
+            number,
+            ttl: policy.ttl,
+            ttl_max: policy.growth.map(|(_, max)| max),
+            jitter: policy.jitter,
+        })
+    }
+
+    /// Takes the place of all that were there. `set` is told the times of each number that has changed.
+    pub(crate) fn set(
+        &self,
+        policies: Named,
+        is_bounded: bool,
+        mut set: impl FnMut(u8, &Times),
+    ) -> Result<(), PolicyError> {
+        if policies.len() > POLICIES_MAX {
+            return Err(PolicyError::TooMany { policies: policies.len() });
+        }
+        let mut rules: Vec<Rule> = Vec::new();
+        for (text, policy) in policies {
+            let named = || String::from_utf8_lossy(&text).into_owned();
+            let pattern = Pattern::new(&text)
+                .map_err(|error| PolicyError::Pattern { pattern: named(), error })?;
+            policy.check(&text)?;
+            if is_bounded && policy.grace.is_some() {
+                return Err(PolicyError::StaleAndBounded { pattern: named() });
+            }
+            if rules.iter().any(|rule| rule.text == text) {
+                return Err(PolicyError::Twice { pattern: named() });
+            }
+            rules.push(Rule { text, pattern, number: 0, policy });
+        }
+        rules.sort_by_key(|rule| std::cmp::Reverse(rule.pattern.rank()));
+        let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+        // Entries have the numbers: a pattern keeps its own, and another one gets it last.
+        let (used, mut unused): (Vec<_>, Vec<_>) = mem::take(&mut *numbers)
+            .into_iter()
+            .partition(|(text, _)| rules.iter().any(|rule| rule.text == *text));
+        for rule in &mut rules {
+            let before = used.iter().find(|(text, _)| *text == rule.text);
+            rule.number = before.map_or(0, |(_, number)| *number);
+        }
+        let mut next = u8::try_from(used.len() + unused.len()).unwrap_or(u8::MAX);
+        for rule in rules.iter_mut().filter(|rule| rule.number == 0) {
+            rule.number = match next.checked_add(1) {
+                Some(number) => {
+                    next = number;
+                    number
+                }
+                None => unused.remove(0).1,
+            };
+        }
+        unused.iter().for_each(|(_, number)| set(*number, &Times::default()));
+        rules.iter().for_each(|rule| set(rule.number, &rule.policy.times()));
+        unused.extend(rules.iter().map(|rule| (rule.text.clone(), rule.number)));
+        *numbers = unused;
+        self.any.store(!rules.is_empty(), Relaxed);
+        *self.rules.write().unwrap_or_else(PoisonError::into_inner) = rules.into();
+        Ok(())
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Replaces all of the cache's policies.
+    ///
+    /// The new policies apply to entries stored from now on. If a pattern has a policy both before
+    /// and after the call, its grace period, time-to-live growth and refresh-ahead also apply to
+    /// existing entries. See [`CacheBuilder::policy`](crate::CacheBuilder::policy).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`PolicyError`] if the policies are invalid. The old policies stay in effect.
+    pub fn set_policies<K: AsRef<[u8]>>(
+        &self,
+        policies: impl IntoIterator<Item = (K, Policy)>,
+    ) -> Result<(), PolicyError> {
+        let policies = policies.into_iter().map(|(keys, policy)| (keys.as_ref().into(), policy));
+        self.shared.set_policies(policies.collect())
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    pub(crate) fn set_policies(&self, policies: Named) -> Result<(), PolicyError> {
+        let set = |number, times: &Times| self.store.set_times(number, times);
+        self.rules.set(policies, self.store.is_bounded(), set)
+    }
+
+    /// Whether single writes of a key stay in this process.
+    pub(crate) fn keeps_to_itself(&self, key: &[u8]) -> bool {
+        self.rules.of(key).is_some_and(|(_, policy)| policy.is_local)
+    }
+}
