@@ -16,30 +16,34 @@ use super::horizon::BootTime;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicU32, AtomicU64};
 
-/// A tick is 2^24 nanoseconds, 16.8 ms: ticks last for two years in 32 bits. A cache that is older
-/// has no more expiry: what is stored then goes at once.
+/// A tick is 2^24 ns (16.8 ms), so a 32-bit tick count lasts for two years. In a cache older than
+/// that, entries with an expiry expire as soon as they are stored.
 const TICK_SHIFT: u32 = 24;
-/// The longest that a coarse clock is believed to stand still, in ticks: a quarter of a second. Its
-/// period is 10 ms at most. When the processor that moves it is held up, a recent Linux has another do
-/// so after five periods. An older one waits, but hosts seldom take a processor away for over 100 ms.
+/// Longest stall of the coarse clock that is tolerated, in ticks (a quarter of a second).
+///
+/// The clock's period is at most 10 ms. If the CPU that updates it is descheduled, recent Linux
+/// kernels hand the job to another CPU after five periods. Older kernels wait, but hypervisors
+/// rarely deschedule a CPU for more than 100 ms.
 pub(crate) const STANDSTILL_MAX: u32 = 16;
 
-/// A moment in the life of a cache, in ticks since it was made.
+/// A point in time, in ticks since the cache was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tick(pub u32);
 
 impl Tick {
-    /// After every moment.
+    /// Later than any other tick.
     pub(crate) const NEVER: Self = Self(u32::MAX);
-    /// Before every moment: the expiry of an entry that was [invalidated softly](crate::Store::with_stale).
+    /// Earlier than any other tick. Used as the expiry of a [softly
+    /// invalidated](crate::Store::with_stale) entry.
     pub(crate) const STALE: Self = Self(0);
 
-    /// The tick that `nanos` after the cache's making fall in; [`NEVER`](Self::NEVER) at most.
+    /// Converts nanoseconds since the cache was created to a tick, saturating at
+    /// [`NEVER`](Self::NEVER).
     pub(crate) fn at(nanos: u64) -> Self {
         Self(u32::try_from(nanos >> TICK_SHIFT).unwrap_or(u32::MAX))
     }
 
-    /// Its first nanosecond.
+    /// Returns the start of the tick, in nanoseconds since the cache was created.
     pub(crate) const fn nanos(self) -> u64 {
         (self.0 as u64) << TICK_SHIFT
     }
@@ -67,13 +71,14 @@ impl TimeSource {
         }
     }
 
-    /// The coarse clock that goes with this one, if there is one: a number that changes now and then.
+    /// Reads the matching coarse clock, if there is one. The result is an opaque value that changes
+    /// every few milliseconds.
     #[inline]
     fn coarse(&self) -> Option<u64> {
         #[cfg(target_os = "linux")]
         if self.0.is_none() {
             let time = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
-            // Wraps, which does no harm to what is only compared.
+            // Wrapping is harmless because the value is only compared for equality.
             return Some((time.tv_sec as u64) << 30 | time.tv_nsec as u64);
         }
         None
@@ -86,13 +91,13 @@ impl fmt::Debug for TimeSource {
     }
 }
 
-/// One cache's time.
+/// A cache's clock, which starts at zero when the cache is created.
 pub(crate) struct Clock {
     source: TimeSource,
     base: u64,
-    /// What the coarse clock said when somebody last looked at the exact one.
+    /// The coarse clock's value when the precise clock was last published.
     looked_at: AtomicU64,
-    /// What he saw. Never falls.
+    /// The most recently published precise time, in ticks. Never decreases.
     seen: AtomicU32,
 }
 
@@ -102,28 +107,31 @@ impl Clock {
         Self { source, base, looked_at: AtomicU64::new(0), seen: AtomicU32::new(0) }
     }
 
-    /// Nanoseconds since the cache was made.
+    /// Returns the precise time, in nanoseconds since the cache was created.
     #[inline]
     pub(crate) fn nanos(&self) -> u64 {
         self.source.now().as_nanos().saturating_sub(self.base)
     }
 
-    /// As this cache counts, a moment of the source.
+    /// Converts a time of the source to nanoseconds since the cache was created.
     pub(crate) const fn since_base(&self, moment: u64) -> u64 {
         moment.saturating_sub(self.base)
     }
 
-    /// Now, for who compares it with `moment`: exactly, if that is near. Else perhaps up to
-    /// [`STANDSTILL_MAX`] earlier, which makes no difference.
+    /// Returns the current time, accurately enough to compare it with `deadline`.
+    ///
+    /// The result is precise if `deadline` is near. Otherwise it may lag by up to
+    /// [`COARSE_STALL_MAX`], which cannot change the outcome of the comparison.
     #[inline]
     pub(crate) fn now_for(&self, moment: Tick) -> Tick {
         self.now_by(self.source.coarse(), moment)
     }
 
-    /// The same, with what the coarse clock says.
+    /// Like [`now_for`](Self::now_for), but takes the coarse clock's value as a parameter.
     #[inline]
     pub(crate) fn now_by(&self, coarse: Option<u64>, moment: Tick) -> Tick {
-        // Acquire, with the Release in `look`: what was seen then, or later, is there.
+        // Pairs with the Release store in `refresh`, so `cached_tick` is at least as recent as the
+        // time published with this coarse value.
         if coarse != Some(self.looked_at.load(Acquire)) {
             return self.look(coarse);
         }
@@ -136,7 +144,8 @@ impl Clock {
     fn look(&self, coarse: Option<u64>) -> Tick {
         let now = Tick::at(self.nanos());
         if let Some(coarse) = coarse {
-            // A thread that was held up after looking must not turn back what others saw meanwhile.
+            // `fetch_max`, because a thread that was preempted after reading the clock must not
+            // overwrite a later time.
             self.seen.fetch_max(now.0, Relaxed);
             self.looked_at.store(coarse, Release);
         }
@@ -144,6 +153,7 @@ impl Clock {
     }
 }
 
+/// Converts a duration to whole ticks, saturating at `u32::MAX`.
 pub(super) fn ticks(time: Duration) -> u32 {
     u64::try_from(time.as_nanos()).map_or(u32::MAX, |nanos| Tick::at(nanos).0)
 }

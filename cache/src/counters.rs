@@ -9,9 +9,9 @@ use crate::sync::Guard;
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// Threads that count for themselves: more than most processes have that read a cache.
+/// Number of stripes owned by a single thread. Most processes have fewer threads that read a cache.
 const OWN: usize = 56;
-/// And for all the others.
+/// Number of stripes shared by all remaining threads.
 const SHARED: usize = 8;
 
 #[derive(Default)]
@@ -20,7 +20,7 @@ struct Stripe {
     misses: AtomicU64,
 }
 
-/// Hits and misses of one cache.
+/// The hit and miss counters of one cache.
 pub(super) struct Stripes(Box<[CachePadded<Stripe>; OWN + SHARED]>);
 
 impl Stripes {
@@ -28,22 +28,21 @@ impl Stripes {
         Self(Box::new(std::array::from_fn(|_| CachePadded::default())))
     }
 
-    /// Somebody asks. Counted before the answer is known: what is written then is on its way while
-    /// the table is read.
+    /// Counts a lookup. Called before the table is read, so that the store overlaps with the read.
     #[inline]
     pub(super) fn look(&self, guard: &Guard) {
         let stripe = number(guard);
         add(&self.0[stripe].lookups, stripe);
     }
 
-    /// And there is nothing.
+    /// Counts a miss for a lookup that has already been counted.
     pub(super) fn miss(&self, guard: &Guard) {
         let stripe = number(guard);
         add(&self.0[stripe].misses, stripe);
     }
 
     pub(super) fn hits_and_misses(&self) -> (u64, u64) {
-        // Misses first, so that there are never more of them than look-ups.
+        // Load misses first, so that they never exceed lookups. Pairs with the Release in `add`.
         let misses: u64 = self.0.iter().map(|stripe| stripe.misses.load(Acquire)).sum();
         let lookups: u64 = self.0.iter().map(|stripe| stripe.lookups.load(Relaxed)).sum();
         (lookups.saturating_sub(misses), misses)
@@ -59,7 +58,7 @@ fn add(count: &AtomicU64, stripe: usize) {
     }
 }
 
-/// The stripe of the thread that holds the guard.
+/// Returns the stripe of the thread that holds `guard`.
 #[inline]
 fn number(guard: &Guard) -> usize {
     let thread = guard.thread();

@@ -1,4 +1,4 @@
-//! Borrowed, read-only view of a cache entry.
+//! Borrowed views of cache entries, and per-entry metadata.
 
 use std::fmt;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub struct EntryMeta<'a> {
 }
 
 impl EntryMeta<'_> {
-    /// Refuses tags that can't be.
+    /// Checks the number of tags, and returns the caller-supplied rejection if there is one.
     pub(super) fn check(&self) -> Result<(), NotStored> {
         if self.tags.len() > TAGS_MAX {
             return Err(NotStored::TooManyTags { tags: self.tags.len() });
@@ -85,7 +85,7 @@ impl<'a, V> Entry<'a, V> {
         if until == Tick::NEVER {
             return false;
         }
-        // Truncation: a tick.
+        // The cast rounds down by less than a tick.
         let due = (until.0.saturating_sub(filled.0) as f32 * part) as u32;
         let due = filled.0.saturating_add(due);
         self.clock.now_for(Tick(due)).0 >= due
@@ -100,7 +100,7 @@ impl<'a, V> Entry<'a, V> {
     pub fn expires_in(&self) -> Option<Duration> {
         let expires = self.node.expires();
         let left = || expires.nanos().saturating_sub(self.clock.nanos());
-        // One that hangs on a lease has an end, but years away.
+        // An entry attached to a lease has a placeholder expiry that is years away.
         (expires < Tick(u32::MAX - 1)).then(|| Duration::from_nanos(left()))
     }
 

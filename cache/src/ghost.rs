@@ -5,22 +5,24 @@
 
 use super::raw::Zeroed;
 
-/// How long an eviction is remembered, in evictions, as a part of the capacity.
+/// Number of evictions for which a key is remembered, as a fraction of the capacity.
 const WINDOW_NUMERATOR: usize = 3;
 const WINDOW_DENOMINATOR: usize = 2;
-/// Places for each entry of the capacity, somewhat more than are remembered.
+/// Slots per entry of capacity. Somewhat larger than the window.
 const PLACES_PER_ENTRY: usize = 2;
-/// Steps of time within the window; half of what 16 bits tell apart, or less.
+/// Time steps per window. At most half the range of the 16-bit timestamps.
 const STEPS: u32 = 1 << 14;
 
-/// A place holds a fingerprint in its upper half and a time in its lower; 0 is free.
+/// The ghost cache of one shard.
+///
+/// Each slot has a fingerprint in its upper 16 bits and a timestamp in its lower 16 bits, or is 0
+/// if free. Time is measured in evictions.
 pub(super) struct Ghost {
-    /// None before the first eviction, nor where the system has no memory for them: then everybody
-    /// who comes is new.
+    /// Allocated on the first eviction. While allocation fails, every key is treated as new.
     places: Option<Zeroed<u32>>,
     place_count: usize,
     evictions: u64,
-    /// Evictions in a step.
+    /// Evictions per time step.
     step: u64,
     window: u16,
 }
@@ -29,13 +31,13 @@ impl Ghost {
     pub(super) fn new(capacity: usize) -> Self {
         let window = capacity * WINDOW_NUMERATOR / WINDOW_DENOMINATOR;
         let step = window.div_ceil(STEPS as usize).max(1);
-        // Truncation: at most `STEPS`.
+        // The cast is lossless: the value is at most `STEPS`.
         let window = (window / step).max(1) as u16;
         let place_count = (PLACES_PER_ENTRY * capacity).next_multiple_of(2);
         Self { places: None, place_count, evictions: 0, step: step as u64, window }
     }
 
-    /// Remembers an eviction, at the expense of the older of two.
+    /// Records an eviction, overwriting the older of the hash's two candidate slots.
     pub(super) fn remember(&mut self, hash: u64) {
         self.evictions += 1;
         let now = self.now();
@@ -49,14 +51,14 @@ impl Ghost {
         places[if older { first } else { second }] = fingerprint(hash) | u32::from(now);
     }
 
-    /// Whether it was evicted lately; forgets it.
+    /// Removes a hash, and returns `true` if it was evicted within the window.
     pub(super) fn recall(&mut self, hash: u64) -> bool {
         let (now, wanted) = (self.now(), fingerprint(hash));
         let (first, second) = self.pair(hash);
         let Some(places) = &mut self.places else { return false };
         for place in [first, second] {
             let held = places[place];
-            // Truncation: the lower half is the time.
+            // The lower 16 bits are the timestamp.
             if held & !0xffff == wanted && now.wrapping_sub(held as u16) <= self.window {
                 places[place] = 0;
                 return true;
@@ -65,19 +67,19 @@ impl Ghost {
         false
     }
 
-    /// Truncation: time goes round.
+    /// Returns the current timestamp, which wraps around.
     const fn now(&self) -> u16 {
         (self.evictions / self.step) as u16
     }
 
     fn pair(&self, hash: u64) -> (usize, usize) {
-        // Truncation: the lower 32 bits spread evenly within a shard.
+        // The lower 32 bits of the hash are evenly distributed within a shard.
         let place = ((u64::from(hash as u32) * self.place_count as u64) >> 32) as usize;
         (place, place ^ 1)
     }
 }
 
-/// The upper 16 bits, never 0, in the upper half.
+/// Returns the upper 16 bits of the hash, made non-zero, in the upper half of the result.
 const fn fingerprint(hash: u64) -> u32 {
     ((hash >> 48) as u32 | 1) << 16
 }

@@ -54,7 +54,7 @@ impl BootTime {
     pub fn now() -> Self {
         static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
         let passed = START.get_or_init(std::time::Instant::now).elapsed();
-        // Never zero, which stands for no proof.
+        // Zero is reserved for "no proof yet".
         Self(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX).saturating_add(1))
     }
 
@@ -72,7 +72,7 @@ impl BootTime {
 #[doc(alias = "watermark")]
 #[derive(Debug)]
 pub struct Horizon {
-    /// On a cache line of its own: read on each bounded hit, written a few times a second.
+    /// Has its own cache line: it is read on every bounded hit and written a few times a second.
     word: CachePadded<AtomicU64>,
 }
 
@@ -89,7 +89,8 @@ impl Horizon {
 
     /// Advances the horizon to `moment`. Has no effect if the horizon is already later.
     pub fn advance(&self, moment: BootTime) {
-        // Pairs with the load in `proven`: a reader of the moment sees what was applied before it.
+        // Pairs with the load in `proven`, so a reader that sees this time also sees the
+        // invalidations applied before it.
         self.word.fetch_max(moment.0, Ordering::Release);
     }
 
@@ -105,7 +106,8 @@ impl Horizon {
     /// Call this before the lookup whose freshness it is to establish.
     #[inline]
     pub fn proven(&self) -> BootTime {
-        // Pairs with `advance`, and keeps the look-up that follows from moving before it.
+        // Pairs with the Release in `advance`, and keeps the following lookup from being reordered
+        // before this load.
         BootTime(self.word.load(Ordering::Acquire))
     }
 }
@@ -126,12 +128,12 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn the_clock_of_readers_counts_suspend() {
-        // The system's own account of it: seconds since the start, suspend included.
+        // `/proc/uptime` reports the seconds since boot, including time spent suspended.
         let before = BootTime::now().as_nanos();
         let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
         let after = BootTime::now().as_nanos();
         let uptime: f64 = uptime.split(' ').next().unwrap().parse().unwrap();
-        let slack = 20_000_000; // it has two digits
+        let slack = 20_000_000; // uptime has two decimal places
         let uptime = Duration::from_secs_f64(uptime).as_nanos();
         assert!(u128::from(before) <= uptime + slack && uptime <= u128::from(after) + slack);
     }

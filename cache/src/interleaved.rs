@@ -7,7 +7,7 @@
 #![expect(
     missing_docs,
     clippy::new_without_default,
-    reason = "everything here is as `sync` has it, and for tests"
+    reason = "mirrors the interface of `sync`, for tests only"
 )]
 
 use std::cell::{Cell, RefCell};
@@ -29,12 +29,12 @@ type Deferred = Box<dyn FnOnce()>;
 struct Epoch {
     next: u64,
     held: BTreeSet<u64>,
-    /// With the guards that each waits for.
+    /// Deferred work, each item with the guards that it waits for.
     deferred: Vec<(BTreeSet<u64>, Deferred)>,
 }
 
 std::thread_local! {
-    /// All threads of a run are coroutines of one.
+    /// All threads of a shuttle run are coroutines on one OS thread, so they share this state.
     static EPOCH: RefCell<Epoch> = RefCell::default();
 }
 
@@ -88,9 +88,9 @@ impl Drop for Guard {
 }
 
 std::thread_local! {
-    /// What is left for the dropping thread, which a scenario has to have.
+    /// Values queued for the drop thread, which each scenario must provide.
     static LEFT: RefCell<Vec<Box<dyn Send>>> = RefCell::default();
-    /// Who is dropping.
+    /// The thread that is currently inside `drop_left`.
     static DROPPING: Cell<Option<ThreadId>> = const { Cell::new(None) };
 }
 
@@ -176,7 +176,7 @@ impl<T> SegQueue<T> {
 /// Clears any state left by a failed run. Call this before each run.
 pub fn reset() {
     let stale = EPOCH.take();
-    // Not run: it belongs to stores that are gone.
+    // Leak the deferred work instead of running it, because its stores have been dropped.
     std::mem::forget(stale.deferred);
     std::mem::forget(LEFT.take());
     DROPPING.set(None);

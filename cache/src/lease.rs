@@ -22,10 +22,10 @@ use crate::sync::{INTERLEAVED, Mutex, MutexGuard, PoisonError};
 /// Maximum number of active leases in one cache. Sized for the sessions of a large service on one
 /// peer, and takes 24 MiB if all names have the maximum length.
 pub const LEASES_MAX: usize = if INTERLEAVED { 2 } else { 1 << 16 };
-/// Leases that are forgotten by a call, at most, since they have ended: more than come with it, and some ten
-/// microseconds' work. The caller may be the mesh's loop.
+/// Maximum number of expired leases that one call removes. This is more than a call can add, and
+/// takes tens of microseconds, which matters because the caller may be the event loop.
 const FORGOTTEN_PER_CALL: usize = 64;
-/// In a tag: the rest of it is the number of a place. Tags that are hashes have 31 bits.
+/// Marks a tag as a lease tag, whose remaining bits are a slot index. Hashed tags use only 31 bits.
 const LEASE: u32 = 1 << 31;
 
 /// The reason a lease was not granted or renewed. Nothing was changed.
@@ -41,23 +41,23 @@ pub enum LeaseRefused {
 struct Lease {
     place: u32,
     ends: Tick,
-    /// What it was last given.
+    /// The lifetime given in the latest grant or renewal.
     lifetime: Duration,
 }
 
-/// Leases that are alive, and those that have ended since somebody last looked.
+/// Index of the active leases, and of expired leases that have not been removed yet.
 #[derive(Default)]
 struct Table {
     by_name: BTreeMap<Arc<[u8]>, Lease>,
-    /// Their names, by when they end and by place.
+    /// Lease names, ordered by expiry and slot.
     by_end: BTreeMap<(Tick, u32), Arc<[u8]>>,
-    /// Places that others had.
+    /// Slots of removed leases, available for reuse.
     free: Vec<u32>,
 }
 
-/// See the module.
+/// The leases of one store.
 pub(super) struct Leases {
-    /// Two words for each place: the tick in which its lease ends, and the number with which that began.
+    /// Two words per slot: the lease's expiry tick, and the fence number of its grant.
     places: Zeroed<AtomicU64>,
     table: Mutex<Table>,
     refused: AtomicU64,
@@ -74,30 +74,29 @@ impl Leases {
         Ok(Self { places, table, refused: AtomicU64::new(0) })
     }
 
-    /// Whether all leases that an entry hangs on are alive.
+    /// Returns `true` if all leases that the entry is attached to are active.
     #[inline]
     pub(super) fn hold<V>(&self, node: NodeRef<'_, V>, clock: &Clock) -> bool {
         let mut leases = node.tags().iter().take_while(|&&tag| is_lease(tag));
         leases.all(|&tag| self.is_alive(tag & !LEASE, node.born(), clock))
     }
 
-    /// Whether the lease of a place is alive, and was when something was born.
+    /// Returns `true` if the lease in `slot` is active and was granted no later than `fence_seq`.
     fn is_alive(&self, place: u32, born: u64, clock: &Clock) -> bool {
         let (ends, began) = self.words(place);
-        // Acquire, with the Release in `keep`: who sees when a life ends sees when it began.
-        // Truncation: it is a tick.
+        // Pairs with the Release store in `renew`: a reader that sees a grant's expiry also sees
+        // its fence number. The word holds a tick, so the cast is lossless.
         let ends = Tick(ends.load(Acquire) as u32);
         ends > clock.now_for(ends) && began.load(Relaxed) <= born
     }
 
-    /// When the lease of a place ends, and the number with which that began.
+    /// Returns the expiry word and the grant word of a slot.
     fn words(&self, place: u32) -> (&AtomicU64, &AtomicU64) {
-        // Widening.
         let first = 2 * place as usize;
         (&self.places[first], &self.places[first + 1])
     }
 
-    /// Grants and keep-alives for which there was no room.
+    /// Returns the number of grants and renewals rejected because the table was full.
     pub(super) fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
     }
@@ -106,7 +105,7 @@ impl Leases {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `begin` gives the number of a new life.
+    /// Grants or renews a lease. `next_seq` returns the fence number for a new grant.
     pub(super) fn keep(
         &self,
         name: &[u8],
@@ -115,7 +114,7 @@ impl Leases {
         begin: impl Fn() -> u64,
     ) -> Result<Duration, LeaseRefused> {
         let mut table = self.table();
-        // Under the lock, for which it may have waited.
+        // Read the clock after locking, because acquiring the lock may have taken a while.
         let now = Duration::from_nanos(clock.nanos());
         table.forget_ended(name, Tick(ticks(now)));
         let held = table.by_name.get(name).copied();
@@ -124,24 +123,30 @@ impl Leases {
         let ends = Tick(ticks(now.saturating_add(unslewed(lifetime))));
         let (name, lease) = if let Some(held) = held {
             let name = table.by_end.remove(&(held.ends, held.place));
-            // Keep-alives may come in another order than they were sent.
+            // Renewals can be reordered in transit, so never shorten a lease.
             let ends = ends.max(held.ends);
-            (name.expect("invariant: each lease has an end"), Lease { ends, lifetime, ..held })
+            (
+                name.expect("invariant: every lease is indexed by expiry"),
+                Lease { ends, lifetime, ..held },
+            )
         } else {
             if table.by_name.len() == LEASES_MAX {
                 self.refused.fetch_add(1, Relaxed);
                 return Err(LeaseRefused::Full);
             }
-            // While none is free, all that were ever taken are in use. Truncation: there are few.
+            // With an empty free list, all slots below `len` are in use. `len` is below
+            // `LEASES_MAX`, so the cast is lossless.
             let place = table.free.pop().unwrap_or(table.by_name.len() as u32);
             self.words(place).1.store(begin(), Relaxed);
             (name.into(), Lease { place, ends, lifetime })
         };
-        // Last, with Release: see `is_alive`. Until then the place is that of a lease that is over.
+        // Publish the expiry last. Pairs with the Acquire load in `is_active`. Until this store, a
+        // newly assigned slot reads as an expired lease.
         let (end, began) = self.words(lease.place);
         end.store(lease.ends.0.into(), Release);
         if held.is_some_and(|held| held.ends <= Tick::at(clock.nanos())) {
-            // This thread was held up until the lease was over: what hung on it may have been missed.
+            // This thread was preempted until after the old expiry, so a reader may already have
+            // missed an attached entry. Start a new grant to keep those entries dead.
             end.store(0, Release);
             began.store(begin(), Relaxed);
             end.store(lease.ends.0.into(), Release);
@@ -154,7 +159,7 @@ impl Leases {
     pub(super) fn end(&self, name: &[u8]) {
         let mut table = self.table();
         if let Some(lease) = table.remove(name) {
-            // Release: what the caller did before is seen by who finds it ended.
+            // Release: a reader that sees the revocation also sees the caller's earlier writes.
             self.words(lease.place).0.store(0, Release);
         }
     }
@@ -167,7 +172,7 @@ impl Leases {
         }
         let ended = std::mem::take(&mut *table);
         drop(table);
-        drop(ended); // perhaps much
+        drop(ended); // may be large, so drop it after unlocking
     }
 
     /// Returns the tag of a lease, if it has been active since fence number `since`.
@@ -178,7 +183,7 @@ impl Leases {
 }
 
 impl Table {
-    /// Takes a lease out, whose place is free then.
+    /// Removes a lease and frees its slot.
     fn remove(&mut self, name: &[u8]) -> Option<Lease> {
         let lease = self.by_name.remove(name)?;
         self.by_end.remove(&(lease.ends, lease.place));
@@ -186,7 +191,7 @@ impl Table {
         Some(lease)
     }
 
-    /// Takes out a lease if it has ended, and some others that have.
+    /// Removes the named lease if it has expired, and a bounded number of other expired leases.
     fn forget_ended(&mut self, name: &[u8], now: Tick) {
         if self.by_name.get(name).is_some_and(|lease| lease.ends <= now) {
             self.remove(name);

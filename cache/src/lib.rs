@@ -15,25 +15,17 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | `lookup` | Lock-free read path |
-//! | `store`, `settings` | Write path and locking; configuration |
-//! | `group` | Atomic multi-key operations |
-//! | `fence`, `unswept`, `pattern` | Ordering of loads and invalidations; bulk invalidation |
-//! | `lease` | Leases, implemented as tags that expire |
-//! | `horizon` | Freshness watermark for bounded staleness |
-//! | `policy` | Per-key expiry settings |
-//! | `push` | Values pushed by other peers |
-//! | `restore` | Warm restart from a snapshot |
-//! | `shard`, `ghost` | Placement and eviction |
-//! | `stale` | Soft invalidation (stale-while-revalidate) |
-//! | `scan`, `removal` | Iteration; removal notifications |
-//! | `sweep`, `clock` | Background removal of dead entries; time |
-//! | `given` | Ownership of values being inserted, and deferred drops |
-//! | `entry`, `meta` | Borrowed entries; per-entry metadata |
-//! | `stripes`, `stats` | Striped hit and miss counters; statistics |
+//! | `store` | The table: writes, lock-free lookups, multi-key operations and the sweep |
 //! | `flight` | Single-flight loading |
-//! | `sync` | Synchronisation primitives, which `interleaved` replaces in concurrency tests |
+//! | `fence`, `pattern` | Ordering of loads and invalidations; bulk invalidation |
+//! | `shard`, `ghost` | Placement and eviction |
+//! | `lease` | Leases, implemented as tags that expire |
+//! | `horizon`, `clock` | Freshness watermark for bounded staleness; time for expiry checks |
+//! | `settings`, `policy` | Configuration; per-key expiry settings |
+//! | `entry`, `removal`, `error` | Entry views and metadata; removal notifications; errors |
+//! | `counters`, `stats` | Striped hit and miss counters; statistics |
 //! | `raw` | Entry memory shared with lock-free readers; the only unsafe code |
+//! | `sync` | Synchronisation primitives, which `interleaved` replaces in concurrency tests |
 
 #![deny(unsafe_code)]
 
@@ -48,10 +40,7 @@ mod horizon;
 mod lease;
 mod pattern;
 mod policy;
-#[expect(
-    unsafe_code,
-    reason = "entries in memory that readers share without locks; the only such place"
-)]
+#[expect(unsafe_code, reason = "entry memory is shared with lock-free readers")]
 mod raw;
 mod removal;
 mod settings;

@@ -5,7 +5,7 @@ use std::fmt;
 use thiserror::Error;
 use weft_proto::limits::PATTERN_BYTES_MAX;
 
-/// Looks at each byte of a key, on average: patterns that are not made for it need two or three.
+/// Matching steps allowed per byte of key and pattern. Non-adversarial patterns need two or three.
 const LOOKS: usize = 16;
 
 /// A glob pattern that matches keys.
@@ -13,9 +13,9 @@ const LOOKS: usize = 16;
 /// `*` matches zero or more bytes, `?` matches one byte, and a backslash escapes the next byte.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pattern {
-    /// What every key begins with.
+    /// The literal prefix of every matching key.
     prefix: Box<[u8]>,
-    /// What follows; begins with a wildcard, unless it is empty.
+    /// The remainder of the pattern, which is empty or starts with a wildcard.
     rest: Box<[Step]>,
 }
 
@@ -83,7 +83,7 @@ impl Pattern {
         Ok(Self { prefix, rest })
     }
 
-    /// What every key that it matches begins with: at least one byte.
+    /// Returns the literal prefix, which is at least one byte long.
     pub(super) fn prefix(&self) -> &[u8] {
         &self.prefix
     }
@@ -102,7 +102,7 @@ impl Pattern {
         let Some(key) = key.strip_prefix(&*self.prefix) else { return Some(false) };
         let (mut step, mut at) = (0, 0);
         let mut looks = LOOKS * (key.len() + self.rest.len());
-        // After the last `*`: which step follows, and from where on it was tried.
+        // Backtracking state: the step after the last `*`, and the key offset where it was tried.
         let mut retry = None;
         while at < key.len() {
             if looks == 0 {
@@ -116,7 +116,7 @@ impl Pattern {
                 }
                 Some(Step::AnyByte) => (step, at) = (step + 1, at + 1),
                 Some(Step::Byte(byte)) if *byte == key[at] => (step, at) = (step + 1, at + 1),
-                // Of several `*` only the last has to take more: the ones before it took the least.
+                // Only the last `*` needs to consume more, because earlier ones matched minimally.
                 _ => match &mut retry {
                     Some((after, from)) => {
                         *from += 1;

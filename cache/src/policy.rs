@@ -11,7 +11,7 @@ use super::raw::{NoMemory, Zeroed};
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 
-/// Policies of one store. The first one is that of its settings.
+/// Number of policies per store. Policy 0 holds the store's own settings.
 const POLICIES: usize = 1 << u8::BITS;
 const WORDS: usize = 2;
 
@@ -41,17 +41,18 @@ pub struct Times {
     pub refresh_ahead: Option<f32>,
 }
 
-/// The times of all policies: two words for each.
+/// The [`Times`] of all policies, packed into two atomic words each.
 pub(super) struct Policies {
     words: Zeroed<AtomicU64>,
-    /// Those of the settings, for what a policy does not say.
+    /// The store's settings, used for fields that a policy leaves unset.
     usual: Times,
-    /// Whether any has had a grace, and whether any moves the end of entries.
+    /// Whether any policy has ever had a grace period.
     graces: AtomicBool,
+    /// Whether any policy has ever extended an entry's expiry on a hit.
     moves: AtomicBool,
 }
 
-/// Two halves of a word, of which 0 stands for nothing.
+/// Packs two optional values into one word, encoding `None` as 0.
 fn word(low: Option<u32>, high: Option<u32>) -> u64 {
     u64::from(low.unwrap_or(0)) | u64::from(high.unwrap_or(0)) << u32::BITS
 }
@@ -67,15 +68,15 @@ impl Policies {
 
     pub(super) fn set(&self, number: u8, times: &Times) {
         let Times { idle, grace, growth, refresh_ahead } = times;
-        // A life that grows is not one that idles away.
+        // An adaptive TTL overrides the default time to idle.
         let usual_idle = self.usual.idle.filter(|_| growth.is_none());
         let (idle, grace) = (idle.or(usual_idle), grace.or(self.usual.grace));
         let growth = growth.or(self.usual.growth);
-        // Times are told in ticks, and none of them is nothing.
+        // Round up to one tick, because 0 means unset.
         let ticked = |time: &Duration| ticks(*time).max(1);
         let grace = grace.filter(|grace| !grace.is_zero());
         let at = usize::from(number) * WORDS;
-        // Relaxed: a reader between the two sees one time that is new, and one that is not.
+        // Relaxed: a reader that runs between the two stores sees a mix of old and new settings.
         self.words[at].store(word(idle.as_ref().map(ticked), grace.as_ref().map(ticked)), Relaxed);
         let parts = word(growth.map(f32::to_bits), refresh_ahead.map(f32::to_bits));
         self.words[at + 1].store(parts, Relaxed);
@@ -83,29 +84,29 @@ impl Policies {
         self.moves.fetch_or(idle.is_some() || growth.is_some(), Relaxed);
     }
 
-    /// In ticks; 0 if that does not matter.
+    /// Returns the time to idle in ticks, or 0 if there is none.
     pub(super) fn idle(&self, number: u8) -> u32 {
-        // Truncation: the lower half.
+        // Truncation selects the lower half.
         self.words[usize::from(number) * WORDS].load(Relaxed) as u32
     }
 
-    /// In ticks; 0 if there is none.
+    /// Returns the grace period in ticks, or 0 if there is none.
     pub(super) fn grace(&self, number: u8) -> u32 {
         (self.words[usize::from(number) * WORDS].load(Relaxed) >> u32::BITS) as u32
     }
 
-    /// Whether anything can be shown past its end.
+    /// Returns `true` if any entry may be served after it has expired.
     pub(super) fn have_grace(&self) -> bool {
         self.graces.load(Relaxed)
     }
 
-    /// Whether the end of anything moves when it is found.
+    /// Returns `true` if a hit may extend an entry's expiry.
     #[inline]
     pub(super) fn move_ends(&self) -> bool {
         self.moves.load(Relaxed)
     }
 
-    /// 0 if lives don't grow.
+    /// Returns the growth factor of the adaptive TTL, or 0 if there is none.
     pub(super) fn growth(&self, number: u8) -> f32 {
         f32::from_bits(self.words[usize::from(number) * WORDS + 1].load(Relaxed) as u32)
     }

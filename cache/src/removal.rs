@@ -26,5 +26,5 @@ pub enum RemovalCause {
     Replaced,
 }
 
-/// Code of the application that is told.
+/// An application callback that is notified of removed entries.
 pub(crate) type Listener<V> = Box<dyn Fn(&Removal<'_, V>) + Send + Sync>;

@@ -10,16 +10,16 @@ use super::horizon::Horizon;
 use super::policy::KeyPolicy;
 use super::removal::Listener;
 
-/// Entries of one namespace, unless configured.
+/// Default capacity of a namespace, in entries.
 const CAPACITY_DEFAULT: usize = 1_000_000;
 /// Largest configurable capacity of a namespace, in entries. Bucket indices within a shard have 24
 /// bits.
 pub const CAPACITY_MAX: usize = 1 << 31;
 
-/// What an entry weighs.
+/// A function that returns an entry's weight.
 pub(crate) type Weigher<V> = Arc<dyn Fn(&[u8], &V) -> u32 + Send + Sync>;
 
-/// Tells the policy of a key.
+/// A function that returns a key's policy.
 pub(crate) type PolicyOf = Arc<dyn Fn(&[u8]) -> KeyPolicy + Send + Sync>;
 
 /// Configuration of a [`Store`](super::Store).

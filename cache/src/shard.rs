@@ -20,31 +20,33 @@ use super::raw::{Bucket, Fresh, Garbage, NodeRef, RetiredNodes, SLOTS, Tag, Word
 use super::removal::RemovalCause;
 use crate::sync::Guard;
 
-/// The newcomers' part of the capacity.
+/// The probationary queue holds `1 / PROBATION_DIVISOR` of the capacity.
 const NEWCOMERS_DIVISOR: usize = 20;
-/// Entries that a bucket is meant for. One in twenty buckets then gets more than fit its line, and
-/// is linked to another.
+/// Target number of entries per primary bucket. At this load, one bucket in twenty overflows its
+/// cache line and is linked to an overflow bucket.
 pub(super) const ENTRIES_PER_BUCKET: usize = 4;
-/// Buckets to link to: some more than are needed when hashes spread as they should.
+/// Primary buckets per overflow bucket. Provides somewhat more overflow buckets than evenly
+/// distributed hashes need.
 pub(super) const LINKED_DIVISOR: usize = 8;
-/// And for small shards.
+/// Additional overflow buckets, for small shards.
 pub(super) const LINKED_MIN: usize = 4;
-/// Buckets that hold what one of them is meant for. One in a billion is meant for more than fits into
-/// three. Where there is more, somebody has chosen keys that meet, and would have every look-up there
-/// pass them all.
+/// Maximum length of a bucket chain. With random hashes, one chain in a billion needs more than
+/// three buckets. The limit keeps deliberately colliding keys from slowing down every lookup in the
+/// chain.
 pub(super) const CHAIN_MAX: usize = 3;
-/// How often a newcomer has to be found to stay.
+/// Hits that a probationary entry needs to be promoted.
 const NEWCOMER_MARK_MIN: u32 = 2;
-/// Buckets that the hand looks at for one eviction. If all of their entries were in use, the last
-/// one goes.
+/// Maximum number of buckets that the CLOCK hand visits for one eviction. If all their entries were
+/// hit recently, the last one is evicted.
 const HAND_BUCKETS_MAX: usize = 256;
-/// What `returning` is when all that come have been here before, and how many comers it remembers.
+/// Fixed-point scale of `ghost_hit_rate`: its value when every insertion is a ghost hit.
 const RETURNING_ALL: u32 = 1 << 16;
+/// Number of insertions over which `ghost_hit_rate` is smoothed.
 const RETURNING_MEMORY: u32 = 64;
-/// Nodes that a change frees at most; it retires about one.
+/// Maximum number of nodes that one write frees. A write retires about one.
 const FREED_PER_CHANGE: usize = 2;
 
-/// What happened in one shard, counted under its lock.
+/// Per-shard statistics, updated under the shard's lock.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counts {
     pub(super) writes: u64,
@@ -58,62 +60,66 @@ pub(super) struct Counts {
     pub(super) replaced: u64,
 }
 
-/// Where an entry is: its bucket's number within the shard, and its slot.
+/// The position of an entry: a bucket index within the shard, and a slot.
 #[derive(Clone, Copy)]
 struct Place {
     bucket: usize,
     slot: usize,
 }
 
+/// An element of the probationary queue.
 struct Newcomer {
     word: Word,
     hash: u64,
-    /// The bucket that its hash chooses.
+    /// Index of the hash's primary bucket.
     first: usize,
 }
 
-/// What a writer needs besides the lock.
+/// The state outside the shard's lock that a writer needs.
 pub(super) struct WriteContext<'a, V> {
-    /// The shard's buckets: those that hashes choose, then those to link to.
+    /// The shard's primary buckets, followed by its overflow buckets.
     pub(super) buckets: &'a [Bucket<V>],
     pub(super) garbage: &'a Garbage<V>,
     pub(super) guard: &'a Guard,
-    /// Whether entries have a weight; else none is read to remove it.
+    /// Whether entries have weights. If not, an entry can be removed without reading its node.
     pub(super) weighs: bool,
-    /// Whether a removal may take no other entry with it: no source has it to load it again.
+    /// Whether removals must compare the full hash, because there is no source from which to reload
+    /// an entry removed by mistake.
     pub(super) is_exact: bool,
 }
 
-/// What the writers of one part of a table share: who is in it, and who goes next.
+/// The writer-side state of one table shard: occupancy, eviction order and retired nodes.
 pub(super) struct Shard<V> {
     newcomers: VecDeque<Newcomer>,
     newcomers_max: usize,
     ghost: Ghost,
-    /// How many of those that came lately had been here before, smoothed.
+    /// Moving average of the fraction of insertions that were ghost hits.
     returning: u32,
     hand: Place,
-    /// Whether the hand aged the last one it passed.
+    /// Whether `skip_referenced` aged the last entry that it skipped.
     ages: bool,
     live: usize,
+    /// Number of entries in the main set.
     settled: usize,
     capacity: usize,
-    /// Buckets that hashes choose; those after them are linked to.
+    /// Number of primary buckets, which precede the overflow buckets.
     primary: usize,
+    /// Number of overflow buckets in use.
     linked: usize,
     weight: u64,
     retired: RetiredNodes<V>,
-    /// Nodes that nobody can read any more, to be freed bit by bit.
+    /// Nodes that no reader can access, which writers free incrementally.
     freeing: Vec<Fresh<V>>,
     pub(super) counts: Counts,
 }
 
-/// Nodes to be freed after unlocking, which takes time.
+/// Nodes that the caller frees after unlocking, to keep the critical section short.
 #[must_use = "drop it after unlocking"]
 pub(super) struct Freed<V> {
     _nodes: [Option<Fresh<V>>; FREED_PER_CHANGE],
 }
 
-/// Buckets of a shard for so many entries: those that hashes choose, and all.
+/// Returns the number of primary buckets and the total number of buckets for a shard's capacity.
 pub(super) fn buckets_for(capacity: usize) -> (usize, usize) {
     let primary = capacity.div_ceil(ENTRIES_PER_BUCKET).max(1);
     (primary, primary + primary / LINKED_DIVISOR + LINKED_MIN)
@@ -126,7 +132,7 @@ impl<V> Shard<V> {
 }
 
 impl<V: Send + Sync + 'static> Shard<V> {
-    /// For at most `capacity` entries, at least one.
+    /// Creates a shard for at most `capacity` entries. `capacity` must be at least 1.
     pub(super) fn new(capacity: usize) -> Self {
         let newcomers_max = (capacity / NEWCOMERS_DIVISOR).max(1);
         Self {
@@ -156,8 +162,8 @@ impl<V: Send + Sync + 'static> Shard<V> {
         self.weight
     }
 
-    /// Puts a node in, in place of its key's old one if there is one, and makes room if the shard
-    /// is full. `first` is the bucket that the hash chooses.
+    /// Inserts a node, replacing any entry with the same key, and evicts if the shard is full.
+    /// `home` is the index of the hash's primary bucket.
     pub(super) fn put(&mut self, context: &WriteContext<'_, V>, first: usize, node: Fresh<V>) {
         let new = node.as_ref();
         let hash = new.hash();
@@ -187,15 +193,18 @@ impl<V: Send + Sync + 'static> Shard<V> {
             self.retired.push(old, old_weight, context.guard, context.garbage);
         }
         if !settled {
-            // A newcomer that was replaced queues anew: its old word is passed over.
+            // A replaced probationary entry is queued again. Its old queue element no longer
+            // matches the slot and is skipped.
             self.newcomers.push_back(Newcomer { word: bucket.word(place.slot), hash, first });
         }
         self.make_room(context);
     }
 
-    /// Takes out every entry that may have this hash. One in some ten thousand times it takes
-    /// another with it, unless it has to be exact: only tags are compared, since to read the hash would cost
-    /// more than the miss.
+    /// Removes every entry that may have this hash.
+    ///
+    /// Unless the context is exact, only fingerprints are compared, so about one removal in tens of
+    /// thousands also removes an unrelated entry. Reading the full hash would cost more than the
+    /// resulting misses.
     pub(super) fn remove(&mut self, context: &WriteContext<'_, V>, first: usize, hash: u64) {
         let tag = Tag::of(hash);
         for bucket in chain(context.buckets, first) {
@@ -212,7 +221,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
     }
 
-    /// Shows every entry with this hash.
+    /// Calls `visit` for every entry with this hash.
     pub(super) fn for_each<'g>(
         &self,
         context: &WriteContext<'g, V>,
@@ -227,7 +236,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
     }
 
-    /// Takes out what is dead in one bucket, for a reason.
+    /// Removes the entries of one bucket for which `removal_cause` returns a cause.
     pub(super) fn sweep(
         &mut self,
         context: &WriteContext<'_, V>,
@@ -256,8 +265,8 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
     }
 
-    /// A few nodes to be freed after unlocking, of those that nobody can read any more. None where
-    /// that runs code of the application.
+    /// Takes a few unreachable nodes for the caller to free after unlocking. Returns none if
+    /// dropping them would run application code.
     pub(super) fn free_some(&mut self, context: &WriteContext<'_, V>) -> Freed<V> {
         if self.freeing.is_empty()
             && let Some(batch) = context.garbage.pop()
@@ -265,18 +274,19 @@ impl<V: Send + Sync + 'static> Shard<V> {
             self.freeing = batch;
         }
         let freed = Freed { _nodes: std::array::from_fn(|_| self.freeing.pop()) };
-        // Their memory was last touched long ago; the next change will not wait for it.
+        // These nodes are probably not in the CPU cache, so prefetch them for the next write.
         self.freeing.iter().rev().take(FREED_PER_CHANGE).for_each(Fresh::prefetch);
         freed
     }
 
-    /// All nodes that can be freed; those that can't yet begin to wait.
+    /// Takes all nodes that are ready to be freed, and defers reclamation of the other retired
+    /// nodes.
     pub(super) fn free_all(&mut self, context: &WriteContext<'_, V>) -> Vec<Fresh<V>> {
         self.retired.hand_over(context.guard, context.garbage);
         mem::take(&mut self.freeing)
     }
 
-    /// The entry of a key, dead or not.
+    /// Returns the key's entry, even if it is dead.
     pub(super) fn held<'g>(
         &self,
         context: &WriteContext<'g, V>,
@@ -309,8 +319,10 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
     }
 
-    /// A free slot for a hash; if there is none, another bucket is linked, or, when there can't be
-    /// more of these, the one found least often has to go.
+    /// Returns a free slot in the chain that starts at `home`.
+    ///
+    /// If the chain is full, links an overflow bucket. If that is not possible, evicts the chain's
+    /// least frequently hit entry.
     fn free_place(&mut self, context: &WriteContext<'_, V>, first: usize) -> Place {
         let mut bucket = first;
         let mut least = None;
@@ -348,7 +360,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         while self.live > self.capacity {
             self.evict(context);
         }
-        // There is room: whoever leaves the queue may stay.
+        // The shard is within its capacity, so entries that leave the queue are promoted.
         while self.newcomers.len() > self.newcomers_max {
             if let Some((bucket, slot)) = self.next_newcomer(context) {
                 self.settle(bucket, slot);
@@ -356,16 +368,17 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
     }
 
-    /// Whether there is more room than the newcomers' part: then nobody has to queue.
+    /// Returns `true` if the free capacity exceeds the probationary queue's share, in which case
+    /// new entries skip probation.
     const fn has_room(&self) -> bool {
         self.live + self.newcomers_max < self.capacity
     }
 
-    /// Whether a new entry was evicted too early and is to be settled at once.
+    /// Returns `true` if a new entry was evicted too early and should go straight to the main set.
     ///
-    /// When most of what comes has been here lately, as in a loop that is longer than the capacity,
-    /// they can't all stay, and would only push one another out. Then one is settled only where the
-    /// hand finds somebody out of use.
+    /// When most insertions are ghost hits, as in a cyclic scan larger than the cache, promoting
+    /// them all would only make them evict each other. An entry is then promoted only if the hand
+    /// finds an unreferenced entry to replace.
     fn returns(&mut self, context: &WriteContext<'_, V>, hash: u64) -> bool {
         let returns = self.ghost.recall(hash);
         let now = if returns { RETURNING_ALL } else { 0 };
@@ -375,8 +388,8 @@ impl<V: Send + Sync + 'static> Shard<V> {
         returns && !(crowded && self.settled > 0 && self.hand_passes(context))
     }
 
-    /// Moves the hand to the next settled entry, and past it if that is in use. Ages every second
-    /// one on the way.
+    /// Advances the hand to the next main entry. If that entry is referenced, skips it and returns
+    /// `true`. Every second skipped entry is aged.
     fn hand_passes(&mut self, context: &WriteContext<'_, V>) -> bool {
         for _ in 0..HAND_BUCKETS_MAX {
             let Place { bucket: at, slot } = self.hand;
@@ -400,7 +413,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         Place { bucket: (self.hand.bucket + 1) % (self.primary + self.linked), slot: 0 }
     }
 
-    /// The first of the queue, if it is still there.
+    /// Pops the probationary queue, and returns the entry's position if it is still in the table.
     fn next_newcomer<'d>(
         &mut self,
         context: &WriteContext<'d, V>,
@@ -416,7 +429,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         None
     }
 
-    /// Returns whether the first of the queue had to go.
+    /// Evicts or promotes the oldest probationary entry. Returns `true` if it was evicted.
     fn evict_newcomer(&mut self, context: &WriteContext<'_, V>) -> bool {
         let Some(hash) = self.newcomers.front().map(|newcomer| newcomer.hash) else { return false };
         let Some((bucket, slot)) = self.next_newcomer(context) else { return false };
@@ -435,7 +448,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         self.settled += 1;
     }
 
-    /// Returns whether the hand met a settled entry within its reach; if so, one had to go.
+    /// Runs the CLOCK hand to evict a main entry. Returns `false` if there is none.
     fn evict_settled(&mut self, context: &WriteContext<'_, V>) -> bool {
         let buckets = self.primary + self.linked;
         let mut met = None;
@@ -462,13 +475,13 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 return false;
             }
         }
-        // All were in use. The last one goes: the hand has a bounded reach.
+        // Every entry visited was referenced. Evict the last one, to bound the work.
         let Some(Place { bucket, slot }) = met else { return false };
         self.take(context, &context.buckets[bucket], slot, RemovalCause::Evicted);
         true
     }
 
-    /// Takes an entry out, wherever it is in its life.
+    /// Removes and retires the entry in a slot, whether it is probationary or main.
     fn take(
         &mut self,
         context: &WriteContext<'_, V>,
@@ -497,8 +510,8 @@ impl<V: Send + Sync + 'static> Shard<V> {
         for bucket in context.buckets {
             for slot in 0..SLOTS {
                 let Some(node) = bucket.node(slot, context.guard) else {
-                    // Its mark is nobody's: a reader may set it after the slot was freed.
-                    assert!(!bucket.is_settled(slot), "a free slot's flags");
+                    // The mark is not checked, because a reader may set it after the slot is freed.
+                    assert!(!bucket.is_settled(slot), "free slot is flagged as main");
                     continue;
                 };
                 live += 1;
@@ -506,7 +519,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 weight += u64::from(node.weight());
                 let word = bucket.word(slot);
                 let queued = self.newcomers.iter().any(|newcomer| newcomer.word == word);
-                assert!(bucket.is_settled(slot) || queued, "a newcomer that nobody will ask");
+                assert!(bucket.is_settled(slot) || queued, "probationary entry is not queued");
             }
         }
         assert_eq!((live, settled), (self.live, self.settled));
@@ -515,7 +528,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     }
 }
 
-/// A bucket and those linked to it.
+/// Iterates over a primary bucket and its overflow buckets.
 fn chain<V>(buckets: &[Bucket<V>], first: usize) -> impl Iterator<Item = &Bucket<V>> {
     let next = |bucket: &&Bucket<V>| bucket.next().map(|next| &buckets[next]);
     iter::successors(Some(&buckets[first]), next)

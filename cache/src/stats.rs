@@ -82,10 +82,11 @@ pub struct CacheStats {
     pub leaving: u64,
 }
 
-/// Loads, counted where they end.
+/// Load statistics, updated when a load finishes.
 #[derive(Default)]
 pub(super) struct LoadCounts {
-    /// By how long they took, as [`Times`] has them. No lock: in a fork it might be held for ever.
+    /// Histogram of load durations, with the buckets of [`Times`]. Atomics are used because a lock
+    /// could stay locked forever in a forked child.
     ended: [AtomicU64; Times::BOUNDS.len() + 1],
     nanos: AtomicU64,
     failed: AtomicU64,

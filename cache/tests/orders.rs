@@ -1,12 +1,12 @@
-//! What weak memory may make of the order in which removed memory is given back.
+//! Loom model checks of epoch reclamation under weak memory orderings.
 //!
-//! The source is the very one that ships: `cache/src/sync/epoch.rs`, included once more, on atomics that
-//! go through every order the language allows (loom), where `cache/interleaved/tests` takes each step as
-//! sequentially consistent and draws orders at random. Readers fence here, as they do where the
-//! system can't do it for them; a fence of the collector's on all threads orders no less.
+//! The production source, `cache/src/sync/epoch.rs`, is compiled here against loom's atomics, which
+//! explore every ordering that the memory model allows. In contrast, `cache/interleaved/tests`
+//! samples random, sequentially consistent schedules. Readers issue their own fences here, as they
+//! do without `membarrier`. The collector's process-wide barrier is at least as strong.
 //!
-//! A box stands for a node: whoever gives it back writes to a cell that readers read, and loom
-//! complains of any order in which one does not happen before the other.
+//! A cell stands in for a node. Freeing the node writes to the cell that readers read, and loom
+//! reports any execution in which the two accesses race.
 
 use loom::cell::UnsafeCell;
 use loom::model::Builder;
@@ -17,7 +17,7 @@ use loom::thread;
 
 use epoch::{Collector, Guard};
 
-/// What the epoch stands on.
+/// Loom replacements for the primitives that `epoch` imports.
 mod sync {
     pub(crate) use loom::sync::{Mutex, MutexGuard, atomic};
     pub(crate) use std::sync::PoisonError;
@@ -34,11 +34,11 @@ mod sync {
     }
 }
 
-#[expect(dead_code, unreachable_pub, reason = "the cache asks for more, and exports some")]
+#[expect(dead_code, unreachable_pub, reason = "the cache uses and exports more of this module")]
 #[path = "../src/sync/epoch.rs"]
 mod epoch;
 
-/// Two nodes, of which one is in the slot at a time.
+/// A table with one slot, which points to one of two nodes.
 struct Table {
     slot: AtomicUsize,
     nodes: [Node; 2],
@@ -46,7 +46,7 @@ struct Table {
 
 struct Node(UnsafeCell<u32>);
 
-// SAFETY: whether accesses exclude one another is what loom checks.
+// SAFETY: Loom checks that accesses to the cell do not race.
 unsafe impl Sync for Node {}
 
 impl Table {
@@ -55,43 +55,43 @@ impl Table {
         Arc::new(Self { slot: AtomicUsize::new(0), nodes })
     }
 
-    /// Reads what is in the slot, once `meanwhile` is done. The guard is what makes it sound.
+    /// Loads the slot, runs `between`, and then reads the node. The guard keeps the node alive.
     fn read(&self, _guard: &Guard, meanwhile: impl FnOnce()) -> u32 {
         let node = self.slot.load(Acquire);
         meanwhile();
         self.nodes[node].0.with(|node| {
-            // SAFETY: loom checks that nobody writes meanwhile, which is what is tested.
+            // SAFETY: Loom fails the test if a write races with this read.
             unsafe { *node }
         })
     }
 
-    /// Puts the other node in, and gives back the first when nobody can be reading it.
+    /// Replaces the first node with the second, and defers freeing the first.
     fn replace(table: &Arc<Self>, guard: &Guard) {
         let taken = table.slot.swap(1, AcqRel);
         let table = Arc::clone(table);
         guard.defer(move || {
             table.nodes[taken].0.with_mut(|node| {
-                // SAFETY: as in `read`.
+                // SAFETY: See `read`.
                 unsafe { *node = 0 }
             });
         });
     }
 }
 
-/// All orders in which threads are stopped against their will at most so often.
+/// Runs `run` under every schedule with at most `preemptions` preemptions.
 fn every_order(preemptions: usize, run: impl Fn() + Send + Sync + 'static) {
     let mut model = Builder::new();
     model.preemption_bound = Some(preemptions);
     model.check(run);
 }
 
-/// Two collections are enough when nobody reads.
+/// Asserts that two collections without readers free the replaced node.
 fn all_comes_back(collector: &Collector, table: &Table) {
     collector.collect();
     collector.collect();
     table.nodes[0].0.with(|node| {
-        // SAFETY: nobody else is there any more.
-        assert_eq!(unsafe { *node }, 0, "still waiting");
+        // SAFETY: All other threads have been joined.
+        assert_eq!(unsafe { *node }, 0, "node was not freed");
     });
 }
 
@@ -107,7 +107,7 @@ fn what_a_reader_found_is_not_given_back_while_it_reads() {
             let table = Arc::clone(&table);
             thread::spawn(move || {
                 let slot = collector.register();
-                assert_ne!(table.read(&slot.pin(), || {}), 0, "read after it was given back");
+                assert_ne!(table.read(&slot.pin(), || {}), 0, "use after free");
                 collector.release(slot);
             })
         };
@@ -115,7 +115,7 @@ fn what_a_reader_found_is_not_given_back_while_it_reads() {
         Table::replace(&table, &slot.pin());
         collector.collect();
         collector.collect();
-        reader.join().expect("the reader is well");
+        reader.join().expect("reader does not panic");
         all_comes_back(collector, &table);
     });
 }
@@ -129,14 +129,14 @@ fn a_guard_within_a_guard_stays_in_its_epoch() {
             thread::spawn(move || {
                 let slot = collector.register();
                 let found = table.read(&slot.pin(), || drop(slot.pin()));
-                assert_ne!(found, 0, "read after it was given back");
+                assert_ne!(found, 0, "use after free");
             })
         };
         let slot = collector.register();
         Table::replace(&table, &slot.pin());
         collector.collect();
         collector.collect();
-        reader.join().expect("the reader is well");
+        reader.join().expect("reader does not panic");
         all_comes_back(collector, &table);
     });
 }
@@ -151,7 +151,7 @@ fn a_reader_that_comes_back_is_safe_in_the_next_epoch_too() {
                 let slot = collector.register();
                 for _ in 0..2 {
                     let found = table.read(&slot.pin(), || {});
-                    assert_ne!(found, 0, "read after it was given back");
+                    assert_ne!(found, 0, "use after free");
                 }
             })
         };
@@ -160,7 +160,7 @@ fn a_reader_that_comes_back_is_safe_in_the_next_epoch_too() {
         Table::replace(&table, &slot.pin());
         collector.collect();
         collector.collect();
-        reader.join().expect("the reader is well");
+        reader.join().expect("reader does not panic");
         all_comes_back(collector, &table);
     });
 }
@@ -172,7 +172,7 @@ fn two_collections_without_readers_give_everything_back() {
         let other = thread::spawn(move || collector.collect());
         let slot = collector.register();
         Table::replace(&table, &slot.pin());
-        other.join().expect("it only collects");
+        other.join().expect("collector does not panic");
         all_comes_back(collector, &table);
     });
 }

@@ -8,13 +8,15 @@ use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Keys that are noted at most: 20 MB of them. Beyond it their buckets decide.
+/// Maximum number of recorded hashes (20 MB). Beyond it, the fence's bucket stamps are used
+/// instead.
 const NOTED_MAX: usize = 1 << 20;
 
-/// The keys that were invalidated or written since a store was made, for as long as anybody wants to know.
+/// The hashes of the keys invalidated or written since the store was created, recorded until the
+/// restore ends.
 pub(crate) struct Noted {
     is_wanted: AtomicBool,
-    /// `None` when they were too many.
+    /// `None` after an overflow, or once recording has stopped.
     hashes: Mutex<Option<HashSet<u64>>>,
 }
 
@@ -27,7 +29,7 @@ impl Noted {
         self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Under the lock of its shard.
+    /// Records a hash. The caller must hold the lock of its shard.
     pub(crate) fn add(&self, hash: KeyHash) {
         if !self.is_wanted.load(Acquire) {
             return;
@@ -42,7 +44,7 @@ impl Noted {
         }
     }
 
-    /// Whether a key is among them; `None` where that is not known.
+    /// Returns whether the hash was recorded, or `None` if the set is no longer complete.
     pub(crate) fn has(&self, hash: KeyHash) -> Option<bool> {
         let is_wanted = self.is_wanted.load(Acquire);
         self.lock().as_ref().filter(|_| is_wanted).map(|hashes| hashes.contains(&hash.0))

@@ -10,7 +10,7 @@
 //! | Target | Stamped by | Existing entries |
 //! | --- | --- | --- |
 //! | Hash bucket | A key invalidation or a write | Removed under the same lock |
-//! | Area (a protocol hash shard) | A flush; a clear stamps all areas | Dead at once |
+//! | Hash shard (of the protocol) | A flush; a clear stamps all of them | Dead at once |
 //! | Tag and its bucket | A tag invalidation | Dead at once |
 //! | Prefix or pattern | Its invalidation | Dead at once |
 //!
@@ -19,9 +19,9 @@
 //! the stamp. The other stamps are written under one lock that readers rarely take. Each entry
 //! carries the number it was created with, readers compare it, and a sweep reclaims the memory.
 //!
-//! Existing entries are matched exactly by area, tags and key (see `unswept`), until a completed
-//! sweep makes the comparison unnecessary. Loads are matched by bucket, so a collision between two
-//! keys or tags causes a rejected fill, never a stale hit.
+//! Existing entries are matched exactly by hash shard, tags and key (see `pending`), until a
+//! completed sweep makes the comparison unnecessary. Loads are matched by bucket, so a collision
+//! between two keys or tags causes a rejected fill, never a stale hit.
 
 mod changed_keys;
 mod pending;
@@ -42,16 +42,16 @@ use pending::{Full, Unswept};
 
 pub(super) use changed_keys::Noted;
 
-/// Bits of a hash that choose its bucket.
+/// Number of hash bits that select a fence bucket.
 const BUCKET_BITS: u32 = if INTERLEAVED { 4 } else { 16 };
-/// Stamps of one store: half a megabyte. With a million invalidations a second and loads of 10 ms,
-/// one load in seven is overtaken by another key of its bucket.
+/// Number of key stamps per store (512 KiB). With a million invalidations per second and loads of
+/// 10 ms, one load in seven is overtaken by another key in its bucket.
 const BUCKETS: usize = 1 << BUCKET_BITS;
-/// Where those bits lie: apart from those that choose a place within a shard, the lowest, and from
-/// those that tell entries of one place apart, the highest.
+/// Position of the bucket bits. They overlap neither the low bits, which select a bucket within a
+/// table shard, nor the high bits, which form the slot fingerprint.
 const BUCKET_SHIFT: u32 = 32;
-/// Stamps of tags: half a megabyte. What was said of keys holds for loads
-/// that end up with tags. For entries they only tell that there is no need to look closer.
+/// Number of tag stamps per store (512 KiB). Loads with tags suffer collisions at the same rate as
+/// described for [`BUCKETS`]. For existing entries, these stamps only filter out most exact checks.
 const TAG_BUCKETS: usize = if INTERLEAVED { 4 } else { 1 << 16 };
 
 /// The fence's counter at the start of a load or write, used to detect later invalidations.
@@ -59,7 +59,8 @@ const TAG_BUCKETS: usize = if INTERLEAVED { 4 } else { 1 << 16 };
 #[must_use = "the ticket is needed to store the result of the load or write"]
 pub struct Ticket {
     pub(super) n0: u64,
-    /// When that was, in nanoseconds since the cache was made, if its policy asks.
+    /// The start time, in nanoseconds since the cache was created. Precise only if the store has a
+    /// staleness bound.
     pub(super) began: u64,
 }
 
@@ -67,27 +68,27 @@ impl Ticket {
     /// Backdates the ticket, for a load that began `by` earlier in a cache that had applied every
     /// invalidation this cache has applied so far.
     pub const fn earlier(self, by: Duration) -> Self {
-        // Truncation: that many years are the beginning.
+        // The cast truncates only durations of centuries.
         Self { began: self.began.saturating_sub(by.as_nanos() as u64), ..self }
     }
 }
 
-/// The number of one invalidation, or of a batch of them.
+/// The fence number of one invalidation, or of a batch of invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Mark(pub(super) u64);
 
-/// What a sweep that began will have seen: everything up to this number, but for keys.
+/// The fence number at the start of a sweep. The sweep handles all bulk invalidations up to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Swept(u64);
 
-/// Invalidations of more than a key are held off while this is held.
+/// A guard that blocks bulk invalidations.
 pub(super) struct HeldOff<'a> {
     fence: &'a Fence,
     unswept: MutexGuard<'a, Unswept>,
 }
 
 impl HeldOff<'_> {
-    /// Whether one of those that came before covers an entry.
+    /// Returns `true` if an earlier bulk invalidation covers the entry.
     pub(super) fn covers<V>(&self, node: NodeRef<'_, V>) -> bool {
         let (born, unswept) = (node.born(), &self.unswept);
         node.tags().iter().any(|&tag| unswept.tag_since(tag, born))
@@ -96,35 +97,35 @@ impl HeldOff<'_> {
     }
 }
 
+/// The invalidation counter and stamps of one store.
 pub(super) struct Fence {
-    /// Numbers given to invalidations so far. Shared with the fence [beside](Self::beside), if there is one.
+    /// The latest fence number. Shared with the [sibling](Self::sibling) fence, if there is one.
     counter: Arc<CachePadded<AtomicU64>>,
-    /// The latest invalidation, but of a key, whose entries are not swept; 0 if there is none.
-    /// Apart from the counter: every hit reads it.
+    /// The number of the latest bulk invalidation that is not yet swept, or 0 if there is none.
+    /// Kept off the counter's cache line because every hit reads it.
     due: CachePadded<AtomicU64>,
-    /// Whatever an invalidation up to this one covered is swept.
+    /// All entries covered by invalidations up to this number have been swept.
     settled: AtomicU64,
     buckets: Zeroed<AtomicU64>,
     areas: Zeroed<AtomicU64>,
     tags: Zeroed<AtomicU64>,
-    /// The latest invalidation of a prefix or a pattern.
+    /// The number of the latest prefix or pattern invalidation.
     spelt: AtomicU64,
-    /// Invalidations, but of keys, take their numbers under this lock: so a sweep that begins has
-    /// seen all that are below its own.
+    /// Bulk invalidations take their numbers under this lock, so a starting sweep sees all of them
+    /// that have a number up to its own.
     unswept: Mutex<Unswept>,
-    /// How often everything was invalidated because there were more tags or prefixes than are told
-    /// apart.
+    /// Number of times that too many pending tags or prefixes caused a full invalidation.
     overflows: AtomicU64,
-    /// Patterns that counted as their prefix, because too many waited for a sweep.
+    /// Number of patterns widened to their prefix because too many were pending.
     patterns_widened: AtomicU64,
-    /// Which keys, exactly, where an earlier process is to be gone on from.
+    /// The exact set of changed keys, if the store will restore a snapshot.
     pub(super) noted: Option<Noted>,
     home: Home,
 }
 
-/// The bucket of a hash; shards are unions of whole buckets.
+/// Returns the fence bucket of a hash. All hashes of one bucket belong to the same table shard.
 pub(super) fn bucket(hash: KeyHash) -> usize {
-    // Widening: the mask leaves 16 bits.
+    // The mask leaves at most 16 bits.
     (hash.0 >> BUCKET_SHIFT) as usize & (BUCKETS - 1)
 }
 
@@ -133,7 +134,8 @@ impl Fence {
         Self::counting(Arc::new(CachePadded::new(AtomicU64::new(0))))
     }
 
-    /// Another one for the same entries: their numbers mean the same to both.
+    /// Creates a second fence for the same entries. The two share a counter, so their numbers are
+    /// comparable.
     pub(super) fn beside(&self) -> Result<Self, NoMemory> {
         Self::counting(Arc::clone(&self.counter))
     }
@@ -155,27 +157,34 @@ impl Fence {
         })
     }
 
-    /// A load begins now. Acquire, with [`advance`](Self::advance): whoever sees an invalidation's
-    /// number reads a source in which the change it announces is visible, and reads it later.
+    /// Returns a ticket for a load that starts now.
+    ///
+    /// The Acquire load pairs with [`advance`](Self::advance): a load that sees an invalidation's
+    /// number reads the source afterwards, and sees the change that caused the invalidation.
     pub(super) fn begin(&self, began: u64) -> Ticket {
         Ticket { n0: self.counter.load(Acquire), began }
     }
 
-    /// As [`begin`](Self::begin), with a number that nobody else has.
+    /// Like [`begin`](Self::begin), but the ticket's number is unique.
     pub(super) fn begin_apart(&self, began: u64) -> Ticket {
         Ticket { n0: self.advance().0, began }
     }
 
-    /// An invalidation, or a batch of them, begins now. Loads that began before have lower tickets.
-    /// Release, with [`begin`](Self::begin).
+    /// Takes the number for an invalidation or a batch of invalidations. Loads that started earlier
+    /// have lower tickets. The Release half pairs with the load in [`begin`](Self::begin).
     pub(super) fn advance(&self) -> Mark {
         Mark(self.counter.fetch_add(1, AcqRel) + 1)
     }
 
-    /// Stamps the bucket of `hash`. Under the lock of its shard, hence no exchange is needed; marks
-    /// come in any order there, and a stamp never falls. Who finds a later one takes a new number: a value that was
-    /// pushed with the later one was not read since, as one that is loaded is, and may be older than this change.
-    /// Release, with [`overtaken`](Self::overtaken).
+    /// Stamps the bucket of `hash`. The caller must hold the lock of its shard, so no
+    /// read-modify-write operation is needed.
+    ///
+    /// Writers can acquire that lock out of order, and a stamp must never decrease. If the bucket
+    /// already has a later stamp, this takes a new number instead of keeping that stamp. Unlike a
+    /// loaded value, a value pushed with the later number was not read from the source afterwards,
+    /// so it may predate this change and must be rejected.
+    ///
+    /// The Release store pairs with the load in [`overtaken`](Self::overtaken).
     pub(super) fn stamp(&self, hash: KeyHash, mark: Mark) {
         let stamp = &self.buckets[bucket(hash)];
         let mark = if stamp.load(Relaxed) <= mark.0 { mark } else { self.advance() };
@@ -185,12 +194,12 @@ impl Fence {
         }
     }
 
-    /// Asks for the memory of a stamp that will be written.
+    /// Prefetches a stamp that is about to be written.
     pub(super) fn prefetch(&self, hash: KeyHash) {
         prefetch(&raw const self.buckets[bucket(hash)]);
     }
 
-    /// Invalidates areas; all that is there is dead when this returns.
+    /// Invalidates hash shards. Their entries are dead when this returns.
     pub(super) fn invalidate_areas(&self, chosen: &ShardSet) {
         let _unswept = self.unswept();
         let mark = self.advance();
@@ -198,16 +207,17 @@ impl Fence {
         self.due.store(mark.0, Release);
     }
 
-    /// As [`invalidate_areas`](Self::invalidate_areas), in a fork: without the lock, which orders this
-    /// and sweeps, of which there are none.
+    /// Like [`invalidate_hash_shards`](Self::invalidate_hash_shards), but for a forked child. Skips
+    /// the lock, which only orders invalidations against sweeps, and a child never sweeps.
     pub(super) fn forsake(&self, chosen: &ShardSet) {
         let mark = self.advance();
         self.stamp_areas(chosen, mark);
         self.due.store(mark.0, Release);
     }
 
-    /// Invalidates a tag; all that has it is dead when this returns. Returns whether there is room for
-    /// many more before a sweep.
+    /// Invalidates a tag. Entries with the tag are dead when this returns.
+    ///
+    /// Returns `false` if the pending set is filling up and the next sweep should not wait.
     pub(super) fn invalidate_tag(&self, tag: u32) -> bool {
         let mut unswept = self.unswept();
         let mark = self.advance();
@@ -216,13 +226,13 @@ impl Fence {
         self.added(unswept, mark, added)
     }
 
-    /// Invalidates a prefix; all that begins with it is dead when this returns. Returns as
-    /// [`invalidate_tag`](Self::invalidate_tag).
+    /// Invalidates a key prefix. Matching entries are dead when this returns. The result is the
+    /// same as for [`invalidate_tag`](Self::invalidate_tag).
     pub(super) fn invalidate_prefix(&self, prefix: &[u8]) -> bool {
         self.invalidate_spelt(|unswept, mark| unswept.add_prefix(prefix, mark))
     }
 
-    /// As [`invalidate_prefix`](Self::invalidate_prefix), with a pattern.
+    /// Like [`invalidate_prefix`](Self::invalidate_prefix), but for a pattern.
     pub(super) fn invalidate_pattern(&self, pattern: &Pattern) -> bool {
         self.invalidate_spelt(|unswept, mark| {
             if unswept.add_pattern(pattern, mark) {
@@ -241,7 +251,7 @@ impl Fence {
         self.added(unswept, mark, added)
     }
 
-    /// Without room for what was to be added, this is an invalidation of everything.
+    /// Publishes a bulk invalidation. If it did not fit in the pending set, invalidates everything.
     fn added(
         &self,
         mut unswept: MutexGuard<'_, Unswept>,
@@ -253,15 +263,17 @@ impl Fence {
             self.overflows.fetch_add(1, Relaxed);
             std::mem::take(&mut *unswept)
         });
-        // Last: a thread that sees it compares with all of the above.
+        // Store this last. Pairs with the Acquire load in `is_dead`, so a reader that sees it also
+        // sees the stamps above.
         self.due.store(mark.0, Release);
         let has_room = !unswept.is_crowded();
         drop(unswept);
-        drop(covered); // perhaps much, while readers wait for the lock
+        drop(covered); // may be large, and readers may be waiting for the lock
         has_room
     }
 
-    /// Has invalidations of more than a key wait. Under the locks of shards, as readers take it.
+    /// Blocks bulk invalidations until the guard is dropped. Take it after any shard locks, which
+    /// is the order that readers use.
     pub(super) fn hold_off(&self) -> HeldOff<'_> {
         HeldOff { fence: self, unswept: self.unswept() }
     }
@@ -282,7 +294,8 @@ impl Fence {
         self.patterns_widened.load(Relaxed)
     }
 
-    /// A sweep begins; to be told when it has seen every entry.
+    /// Starts a sweep. Pass the result to [`end_sweep`](Self::end_sweep) once every entry has been
+    /// visited.
     pub(super) fn sweep_begins(&self) -> Swept {
         let mut unswept = self.unswept();
         let began = self.counter.load(Relaxed);
@@ -290,8 +303,11 @@ impl Fence {
         Swept(began)
     }
 
-    /// The sweep has removed all that was dead when it began, and whoever found it before is gone:
-    /// a reader that found an entry compares it afterwards.
+    /// Forgets the invalidations that a finished sweep has handled.
+    ///
+    /// The sweep must have removed every entry that was dead when it started, and all readers that
+    /// found such an entry must have unpinned, because a reader checks the fence after finding an
+    /// entry.
     pub(super) fn sweep_ended(&self, swept: Swept) {
         let mut unswept = self.unswept();
         let forgotten = unswept.sweep_ended(swept.0);
@@ -303,8 +319,10 @@ impl Fence {
         drop(forgotten);
     }
 
-    /// Whether an invalidation, but of its key, has come over this entry. Acquire, with the Release
-    /// of who invalidates: an invalidation that returned before the caller came is seen.
+    /// Returns `true` if a bulk invalidation covers the entry.
+    ///
+    /// The Acquire load pairs with the invalidation's Release store, so any invalidation that
+    /// returned before this call is seen.
     #[inline]
     pub(super) fn is_dead<V>(&self, node: NodeRef<'_, V>) -> bool {
         self.due.load(Acquire) > node.born() && self.covered(node)
@@ -313,10 +331,10 @@ impl Fence {
     #[cold]
     fn covered<V>(&self, node: NodeRef<'_, V>) -> bool {
         let born = node.born();
-        // What is settled has no entries left. It can't be settled what this one is covered by: its
-        // reader would be waited for.
+        // Swept invalidations have no entries left. One that covers this entry cannot count as
+        // swept yet, because ending the sweep waits for this reader.
         let since = self.settled.load(Relaxed).max(born);
-        // What can't be asked is dead.
+        // A forked child must not block on the lock. If it is taken, treat the entry as dead.
         let unswept = || {
             if self.home.is_here() { Some(self.unswept()) } else { self.unswept.try_lock().ok() }
         };
@@ -326,25 +344,28 @@ impl Fence {
         tagged
             || (self.spelt.load(Acquire) > since
                 && unswept().is_none_or(|held| held.key_since(node.key(), since)))
-            // Last: what there was no more room for has become a stamp here.
+            // Check this last: an overflow of the pending set turns its contents into these stamps.
             || self.area_since(KeyHash(node.hash()), born)
     }
 
-    /// Whether an invalidation over `hash` has come since the load began. Decides a fill under the
-    /// lock of its shard, together with [`covers`](Self::covers). Without it, it still tells a caller
-    /// of every invalidation that returned before the caller came (Acquire, with the stamps' Release).
+    /// Returns `true` if the hash was invalidated after `ticket` was taken.
+    ///
+    /// Under the shard's lock, this and [`covers`](Self::covers) decide whether a fill is stored.
+    /// Without the lock, it still reports every invalidation that returned before this call,
+    /// because the Acquire loads pair with the Release stores of the stamps.
     pub(super) fn overtaken(&self, hash: KeyHash, ticket: Ticket) -> bool {
         self.buckets[bucket(hash)].load(Acquire) > ticket.n0 || self.area_since(hash, ticket.n0)
     }
 
-    /// Whether a tag, a prefix or a pattern over a load's entry was invalidated since it began.
+    /// Returns `true` if a tag, prefix or pattern that covers a load's entry was invalidated after
+    /// `ticket` was taken.
     pub(super) fn covers(&self, key: &[u8], tags: &[u32], ticket: Ticket) -> bool {
         self.bucket_of_tags_since(tags, ticket.n0)
             || (self.spelt.load(Acquire) > ticket.n0
                 && self.unswept().key_since_load(key, ticket.n0))
     }
 
-    /// Whether the area of a hash was invalidated after `since`.
+    /// Returns `true` if the hash shard of `hash` was invalidated after `since`.
     pub(super) fn area_since(&self, hash: KeyHash, since: u64) -> bool {
         self.areas[shard_of(hash)].load(Acquire) > since
     }

@@ -11,42 +11,44 @@ use std::ops::Bound::{Included, Unbounded};
 use crate::pattern::Pattern;
 use crate::sync::INTERLEAVED;
 
-/// Tags that wait for a sweep, at most: some 20 MiB. A sweep of a million entries takes a fifth of a
-/// second, in which one thread can't invalidate as many.
+/// Maximum number of pending tags (about 20 MiB). Sweeping a million entries takes 200 ms, and one
+/// thread cannot invalidate this many tags in that time.
 const TAGS_MAX: usize = if INTERLEAVED { 3 } else { 1 << 20 };
-/// What prefixes may take, those that were swept and are kept for loads under way among them: ten
-/// thousand of up to 300 bytes can come at once.
+/// Memory budget for prefixes, including swept ones that are kept for in-flight loads. Allows a
+/// burst of 10,000 prefixes of up to 300 bytes.
 const PREFIX_BYTES_MAX: usize = if INTERLEAVED { 3 * PREFIX_COST } else { 4 << 20 };
-/// What each takes besides its bytes, in the tree and on the heap.
+/// Per-prefix overhead of the tree and the allocator, in bytes.
 const PREFIX_COST: usize = 64;
-/// Patterns that wait for a sweep, and are told apart: every entry that is found is compared with each of
-/// them. Beyond it a pattern is to count as its prefix, which covers more.
+/// Maximum number of pending patterns. A hit is compared with each of them. Further patterns are
+/// widened to their literal prefix.
 const PATTERNS_MAX: usize = if INTERLEAVED { 1 } else { 64 };
-/// Those that were swept and are kept for loads under way among them.
+/// Maximum number of patterns, including swept ones that are kept for in-flight loads.
 const PATTERNS_KEPT_MAX: usize = if INTERLEAVED { 2 } else { 1_024 };
 
-/// There is no room: what was to be remembered is not. Invalidating everything instead is enough.
+/// The error returned when an invalidation does not fit. The caller must invalidate everything
+/// instead.
 #[derive(Debug)]
 pub(super) struct Full;
 
-/// Tags, prefixes and patterns that were invalidated, until a sweep has removed what they cover.
+/// Invalidated tags, prefixes and patterns, kept until a sweep has removed the entries they cover.
 #[derive(Default)]
 pub(super) struct Unswept {
-    /// The latest mark of each tag that was invalidated since the last sweep began.
+    /// The latest fence number of each tag invalidated since the last sweep started.
     tags: BTreeMap<u32, u64>,
-    /// And before it began: the sweep is removing their entries.
+    /// Tags invalidated before the last sweep started, whose entries it is removing.
     sweeping: BTreeMap<u32, u64>,
-    /// The number of the sweep that began last.
+    /// The fence number at which the last sweep started.
     begun: u64,
-    /// The latest mark of each prefix. A later one takes the place of those that begin with it, so
-    /// the longest that a key begins with has the latest mark of all that cover the key.
+    /// The latest fence number of each prefix. A new prefix replaces those that start with it, so
+    /// the longest prefix of a key has the highest number of all that cover the key.
     prefixes: BTreeMap<Box<[u8]>, u64>,
     prefix_bytes: usize,
-    /// Patterns with their marks, which rise.
+    /// Patterns and their fence numbers, in ascending order.
     patterns: Vec<(Pattern, u64)>,
-    /// What was marked up to here is swept: its prefixes and patterns are kept only for loads under way.
+    /// Invalidations up to this number are swept. Their prefixes and patterns are kept only for
+    /// in-flight loads.
     swept: u64,
-    /// The latest mark of a prefix or a pattern that was swept and is no longer here.
+    /// The highest fence number of any swept prefix or pattern that has been discarded.
     forgotten: u64,
 }
 
@@ -76,14 +78,15 @@ impl Unswept {
         Ok(())
     }
 
-    /// False where too many wait for a sweep: its prefix is to be added instead.
+    /// Adds a pattern. Returns `false` if too many are pending, in which case the caller must add
+    /// its prefix instead.
     pub(super) fn add_pattern(&mut self, pattern: &Pattern, mark: u64) -> bool {
         self.patterns.retain(|(held, _)| held != pattern);
         if self.patterns_unswept() >= PATTERNS_MAX {
             return false;
         }
         if self.patterns.len() >= PATTERNS_KEPT_MAX {
-            // The oldest, which is swept: there are more than wait.
+            // The oldest pattern is already swept, because more are kept than can be pending.
             let (_, mark) = self.patterns.remove(0);
             self.forgotten = self.forgotten.max(mark);
         }
@@ -91,7 +94,7 @@ impl Unswept {
         true
     }
 
-    /// Whether half of the room is used: the next sweep should not wait.
+    /// Returns `true` if any limit is half used, so the next sweep should not wait.
     pub(super) fn is_crowded(&self) -> bool {
         self.tags.len() > TAGS_MAX / 2
             || self.prefix_bytes > PREFIX_BYTES_MAX / 2
@@ -102,14 +105,15 @@ impl Unswept {
         self.patterns.iter().rev().take_while(|&&(_, mark)| mark > self.swept).count()
     }
 
-    /// Whether a tag was invalidated after `since`. For entries: what was swept is not known.
+    /// Returns `true` if the tag was invalidated after `since`. Valid only for existing entries,
+    /// because swept tags are forgotten.
     pub(super) fn tag_since(&self, tag: u32, since: u64) -> bool {
         let after = |tags: &BTreeMap<u32, u64>| tags.get(&tag).is_some_and(|&mark| mark > since);
         after(&self.tags) || after(&self.sweeping)
     }
 
-    /// Whether a prefix of `key`, or a pattern that matches it, was invalidated after `since`. For
-    /// entries, as [`tag_since`](Self::tag_since).
+    /// Returns `true` if a prefix or pattern that matches `key` was invalidated after `since`. Like
+    /// [`tag_since`](Self::tag_since), valid only for existing entries.
     pub(super) fn key_since(&self, key: &[u8], since: u64) -> bool {
         let mut later = self.patterns.iter().rev().take_while(|&&(_, mark)| mark > since);
         self.prefix_since(key, since) || later.any(|(pattern, _)| pattern.matches(key))
@@ -117,8 +121,8 @@ impl Unswept {
 
     fn prefix_since(&self, key: &[u8], since: u64) -> bool {
         let mut rest = key;
-        // What is not beyond `rest` and nearest to it has at least as much in common with it as any
-        // prefix of it that is here.
+        // The greatest stored prefix that sorts at or before `rest` shares at least as many leading
+        // bytes with `rest` as any stored prefix of `rest` does.
         while let Some((held, &mark)) =
             self.prefixes.range::<[u8], _>((Unbounded, Included(rest))).next_back()
         {
@@ -131,31 +135,32 @@ impl Unswept {
         false
     }
 
-    /// As [`key_since`](Self::key_since), for a load: what is forgotten may have covered it.
+    /// Like [`key_since`](Self::key_since), but for a load. Assumes that any discarded invalidation
+    /// newer than the load covered its key.
     pub(super) fn key_since_load(&self, key: &[u8], began: u64) -> bool {
         self.forgotten > began || self.key_since(key, began)
     }
 
-    /// A sweep begins, and will remove what is covered by all that is here, which has marks up to
-    /// `began`.
+    /// Starts a sweep that will remove the entries covered by all current invalidations, whose
+    /// numbers are at most `start_seq`.
     pub(super) fn sweep_begins(&mut self, began: u64) {
         self.begun = began;
         self.sweeping.append(&mut self.tags);
     }
 
-    /// It has: nothing that was marked up to `began` covers an entry any more. Returns what is to be
-    /// dropped after unlocking, since it may be much.
+    /// Ends a sweep, after which no invalidation up to `start_seq` covers an entry. Returns the
+    /// swept tags, which may be many and should be dropped after unlocking.
     pub(super) fn sweep_ended(&mut self, began: u64) -> BTreeMap<u32, u64> {
         self.swept = self.swept.max(began);
-        // Prefixes are kept for loads while there is room for as many to come.
+        // Keep swept prefixes for in-flight loads as long as half of the budget is free.
         if self.prefix_bytes > PREFIX_BYTES_MAX / 2 {
             self.forget_swept();
         }
-        // Where two sweep at once, the one that began last settles the tags of both.
+        // If two sweeps overlap, the one that started last clears the tags of both.
         if self.begun > began { BTreeMap::new() } else { mem::take(&mut self.sweeping) }
     }
 
-    /// Makes room at the cost of loads under way, which may then be refused without need.
+    /// Discards swept prefixes to free space. In-flight loads may then be rejected unnecessarily.
     fn forget_swept(&mut self) {
         let (swept, forgotten, bytes) = (self.swept, &mut self.forgotten, &mut self.prefix_bytes);
         self.prefixes.retain(|prefix, &mut mark| {
@@ -168,7 +173,7 @@ impl Unswept {
         });
     }
 
-    /// The first prefix from this one on.
+    /// Returns the first stored prefix that sorts at or after `prefix`.
     fn from(&self, prefix: &[u8]) -> Option<&[u8]> {
         self.prefixes
             .range::<[u8], _>((Included(prefix), Unbounded))

@@ -15,12 +15,13 @@ use std::task::Poll;
 
 use crate::sync::thread_local;
 
-/// A load, among all of this process.
+/// A process-wide unique identifier of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LoadId(u64);
 
-/// Who waits for whom. Loads that ask for nothing are not in it, so it is small, and locked by
-/// nobody else. Not one of the locks that tests take apart: nothing happens under it.
+/// The wait-for graph. Only loads that wait for other loads appear in it or lock it, so it stays
+/// small. It uses the standard mutex even under the test scheduler, because no other
+/// synchronisation happens while it is locked.
 static WAITS: Mutex<BTreeMap<LoadId, Vec<LoadId>>> = Mutex::new(BTreeMap::new());
 
 thread_local! {
@@ -29,18 +30,18 @@ thread_local! {
 }
 
 impl LoadId {
-    /// One that no load has had.
     pub(super) fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Self(NEXT.fetch_add(1, Relaxed))
     }
 
-    /// Runs the load itself: `None` if it panics.
+    /// Runs `load`, marking it as the current load during each poll. Returns `None` if it panics.
     pub(super) async fn run<T>(self, load: impl Future<Output = T>) -> Option<T> {
         let mut load = pin!(load);
         std::future::poll_fn(|context| {
             let _polled = Polled::enter(self);
-            // What was half done belongs to the load, which nobody polls again.
+            // Unwind safety: any inconsistent state belongs to the load, which is never polled
+            // again.
             let polled = catch_unwind(AssertUnwindSafe(|| load.as_mut().poll(context)));
             polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
         })
@@ -48,7 +49,7 @@ impl LoadId {
     }
 }
 
-/// While it lives, this thread polls a load.
+/// A guard that marks a load as being polled by this thread.
 struct Polled {
     before: Option<LoadId>,
 }
@@ -77,7 +78,8 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// The caller is about to wait for a load. `None` if it is none itself.
+    /// Records that the caller is about to wait for `target`. Returns `None` if the caller is not
+    /// itself a load.
     pub(super) fn begin(whom: LoadId) -> Result<Option<Self>, Recursive> {
         let Some(who) = POLLED.with(Cell::get) else { return Ok(None) };
         let mut waits = lock();
@@ -102,7 +104,7 @@ impl Drop for Wait {
     }
 }
 
-/// Whether `from` is `to`, or waits for it.
+/// Returns `true` if `from` is `to`, or transitively waits for it.
 fn leads_to(waits: &BTreeMap<LoadId, Vec<LoadId>>, from: LoadId, to: LoadId) -> bool {
     let (mut seen, mut next) = (BTreeSet::from([from]), vec![from]);
     while let Some(load) = next.pop() {

@@ -28,12 +28,13 @@ use self::shared_future::{SharedFuture, WeakSharedFuture};
 use crate::sync::{Mutex, MutexGuard, PoisonError, quietly, thread_local};
 use crate::{Held, Store, Ticket};
 
-/// Parts of the table, so that misses of different keys seldom meet: each miss locks one for a
-/// moment, twice, and goes on to a load that takes far longer.
+/// Number of shards in the table of in-flight loads. Contention is low, because a miss locks a
+/// shard twice, briefly, and its load takes far longer.
 const PARTS: usize = 16;
 
-/// What a load came to. All who wait have a part in the value, and none of them drops it in passing. The
-/// type of the error is part of the load's name.
+/// The result of a load: its value and whether it was overtaken. Waiters share the value through
+/// [`Held`], so none of them runs its destructor by accident. The error's type is part of the
+/// [`FlightKey`].
 type LoadResult<V> = Result<(Arc<Held<V>>, bool), Failed>;
 
 #[derive(Clone)]
@@ -59,11 +60,11 @@ impl<E> From<Recursive> for LoadFailure<E> {
     }
 }
 
-/// The key of a load, and the type of its error: callers with another can't be told why it failed, so
-/// they have a load of their own.
+/// The key of a load and the type of its error. Callers with a different error type could not
+/// receive the error, so they run a separate load.
 type Name = (Arc<[u8]>, TypeId);
 
-/// A load that can be joined.
+/// An in-flight load that callers can join.
 struct Flight<V: Send + Sync + 'static> {
     id: LoadId,
     began: Ticket,
@@ -103,8 +104,8 @@ pub trait Loads: Send + Sync + 'static {
     ) -> bool;
 }
 
-/// A load's place in the table. It is dropped with the load: when that has ended, or when nobody waits
-/// for it any more.
+/// Removes a load from the table when dropped, which happens when the load finishes or loses its
+/// last waiter.
 struct Place<C: Loads> {
     cache: Arc<C>,
     part: usize,
@@ -115,7 +116,7 @@ struct Place<C: Loads> {
 impl<C: Loads> Drop for Place<C> {
     fn drop(&mut self) {
         let mut table = self.cache.flights().part(self.part);
-        // Another may have taken the place.
+        // A newer load may have replaced this one.
         if table.get(&self.name).is_some_and(|flight| flight.id == self.id) {
             table.remove(&self.name);
         }
@@ -143,7 +144,7 @@ where
         let loaded = alone((Arc::as_ptr(cache).addr(), hash), loader).await;
         return loaded.map(|brought| brought.into().value);
     }
-    // It stays here where another load is joined.
+    // Keep the loader for a retry, in case this caller joins another load.
     let loader = Arc::new(Mutex::new(Some(loader)));
     loop {
         let ours = Arc::clone(&loader);
@@ -152,7 +153,7 @@ where
             loader.expect("invariant: only the load that runs takes it")().await
         };
         let share = join(cache, hash, key, load);
-        // Another load may have landed between the miss and joining.
+        // Another load may have finished between the miss and the join.
         if let Some(found) = cache.store().peek(hash, key, |entry| entry.value().clone()) {
             share.leave();
             return Ok(found);
@@ -161,7 +162,7 @@ where
         share.load.ended().await;
         drop(wait);
         match share.output()? {
-            // A tag of the value was invalidated, perhaps before this caller came and joined.
+            // One of the value's tags was invalidated, possibly before this caller joined. Retry.
             Landed { is_overtaken: true, .. } if !is_new => {}
             Landed { value, .. } => return Ok(value),
         }
@@ -239,7 +240,8 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
             }
             Err(Failed::Panicked) => Err(LoadFailure::Panicked),
             Err(Failed::Loader(error)) => {
-                let error = error.downcast().expect("invariant: the type is in the load's name");
+                let error =
+                    error.downcast().expect("invariant: the flight key includes the error type");
                 Err(LoadFailure::Loader(error))
             }
         }
@@ -247,7 +249,8 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
 }
 
 thread_local! {
-    /// Caches and keys of the loads in a fork that this thread is polling, the innermost last.
+    /// The cache and key of each unshared load that this thread is polling, innermost last. Used
+    /// only in a forked child.
     static ALONE: RefCell<Vec<(usize, KeyHash)>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -266,7 +269,7 @@ where
     let mut load = pin!(LoadId::new().run(async { loader().await }));
     let loaded = std::future::poll_fn(|context| {
         ALONE.with(|polled| polled.borrow_mut().push(what));
-        // A panic of the loader's ends in `run`.
+        // `run` catches the loader's panics, so the pop below always runs.
         let polled = load.as_mut().poll(context);
         ALONE.with(|polled| polled.borrow_mut().pop());
         polled
@@ -308,10 +311,11 @@ where
         let brought = brought.map_err(|error| Failed::Loader(Arc::new(error)))?;
         let Brought { value, options } = brought.into();
         let value = store.hold(value);
-        // Whoever refuses it: those who wait have their value.
+        // Waiters get the value even if the store rejects it.
         let is_unsure = place.cache.fill(began, hash, &place.name.0, value.value(), options);
         let (cache, key) = (Arc::clone(&place.cache), Arc::clone(&place.name.0));
-        // From here on nobody joins. Whoever did so after a tag was invalidated must not have the value.
+        // No caller can join after this. Callers that joined after one of the value's tags was
+        // invalidated must not use the value.
         drop(place);
         let is_overtaken = is_unsure && !cache.store().holds(hash, &key, began);
         Ok((Arc::new(value), is_overtaken))
@@ -328,9 +332,9 @@ where
     Share { id, is_new: true, load, error: PhantomData }
 }
 
-/// Any even spread will do.
+/// Returns the table shard of a hash. Any even distribution will do.
 const fn part_of(hash: KeyHash) -> usize {
-    // Widening: the remainder is small.
+    // The remainder is below `SHARDS`, so the cast is lossless.
     (hash.0 % PARTS as u64) as usize
 }
 
@@ -348,7 +352,7 @@ impl<V: Send + Sync + 'static> Flights<V> {
     /// Returns `true` if the key has an in-flight load with error type `E` that a new caller could
     /// join.
     pub fn is_loading<E: 'static>(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
-        // In a fork they stay under way for ever, and so may be the lock.
+        // In a forked child, inherited loads never finish and the lock may be held forever.
         if !store.is_here() {
             return false;
         }

@@ -16,14 +16,14 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use crate::sync::{Mutex, MutexGuard, PoisonError, contained, quietly};
 
-/// Wakers, by caller: who is polled again leaves no second one.
+/// Wakers keyed by caller, so that polling again replaces the caller's previous waker.
 type Wakers = BTreeMap<u64, Waker>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Those who wait until the future can go on; it wakes them itself.
+/// The callers waiting for the future to make progress. Serves as the future's waker.
 #[derive(Default)]
 struct Waiting(Mutex<Wakers>);
 
@@ -40,35 +40,35 @@ impl Wake for Waiting {
 
 enum Progress<T> {
     Pending(Pin<Box<dyn Future<Output = T> + Send>>),
-    /// A caller has taken it, and polls it.
+    /// A caller has taken the future and is polling it.
     Polled,
     Ended(T),
 }
 
 struct State<T> {
     progress: Progress<T>,
-    /// Those who came while another polled it.
+    /// Callers that arrived during another caller's poll.
     turned_away: Wakers,
 }
 
 struct Shared<T> {
     state: Mutex<State<T>>,
-    /// Apart, as the future keeps it.
+    /// A separate allocation, because the future keeps a reference to it as its waker.
     waiting: Arc<Waiting>,
     callers: AtomicU64,
 }
 
-/// A caller's share in the future.
+/// One caller's handle to a shared future.
 pub(super) struct SharedFuture<T> {
     shared: Arc<Shared<T>>,
     caller: u64,
 }
 
-/// The way to a share, while anybody has one.
+/// A weak handle, which can be upgraded while any caller remains.
 pub(super) struct WeakSharedFuture<T>(Weak<Shared<T>>);
 
 impl<T: Clone + Send + 'static> SharedFuture<T> {
-    /// The future never panics.
+    /// Shares `future`, which must not panic.
     pub(super) fn new(future: impl Future<Output = T> + Send + 'static) -> Self {
         let progress = Progress::Pending(Box::pin(future));
         let state = Mutex::new(State { progress, turned_away: Wakers::new() });
@@ -85,7 +85,7 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
         WeakSharedFuture(Arc::downgrade(&self.shared))
     }
 
-    /// Waits until it has ended, and drives it.
+    /// Drives the future until it completes.
     pub(super) async fn ended(&self) {
         std::future::poll_fn(|context| self.poll(context)).await;
     }
@@ -109,7 +109,7 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
         };
         drop(now);
 
-        // Before it is polled: it may be woken at once.
+        // Register before polling, because the future may wake immediately.
         let before = lock(&waiting.0).insert(self.caller, waker);
         drop(before);
         let wakes = Waker::from(Arc::clone(waiting));
@@ -133,12 +133,13 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
         Poll::Pending
     }
 
-    /// What it came to, once it has ended. The last caller takes it, all others have copies.
+    /// Returns the output of the completed future. The last caller takes it, and the others get
+    /// clones.
     pub(super) fn output(mut self) -> T {
         let is_last = Arc::get_mut(&mut self.shared).is_some();
         let mut now = lock(&self.shared.state);
         let Progress::Ended(output) = mem::replace(&mut now.progress, Progress::Polled) else {
-            unreachable!("invariant: the caller waited until it had ended")
+            unreachable!("invariant: the future has completed")
         };
         if !is_last {
             now.progress = Progress::Ended(output.clone());

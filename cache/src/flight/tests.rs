@@ -1,4 +1,4 @@
-//! A future that many wait for never waits for a caller that does not come back.
+//! Tests that a shared future makes progress when one of its waiters is cancelled.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -42,13 +42,13 @@ fn who_found_it_busy_hears_that_it_is_free_though_the_other_never_comes_back() {
     assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     leave.send(()).unwrap();
     polls_once.join().unwrap();
-    assert!(count.0.load(Ordering::SeqCst) > 0, "nobody else would ever poll it");
+    assert!(count.0.load(Ordering::SeqCst) > 0, "the remaining waiter must be woken");
     assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
     drop(wait);
     assert_eq!(other.output(), 7);
 }
 
-/// An executor that ends its task as soon as it is woken.
+/// An executor that drops its task as soon as it is woken.
 struct Ends(Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>);
 
 impl Wake for Ends {

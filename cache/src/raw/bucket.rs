@@ -1,7 +1,7 @@
 //! A hash bucket in one cache line: seven slots, their access marks, and an overflow link.
 //!
-//! A slot is a node pointer with a hash fingerprint (`Tag`) in its upper bits, so only one lookup
-//! in thousands follows a wrong pointer. A mark counts recent hits. Readers update marks without
+//! A slot is a node pointer with a hash [`Fingerprint`] in its upper bits, so only one lookup in
+//! thousands follows a wrong pointer. A mark counts recent hits. Readers update marks without
 //! synchronisation, because a lost count is harmless. Everything else is written only under the
 //! lock of the bucket's shard.
 
@@ -14,34 +14,35 @@ use crate::sync::atomic::{AtomicPtr, AtomicU32};
 use super::node::{Fresh, Node, NodeRef};
 use super::retired::Retired;
 
-/// Slots of one bucket: with marks and links they fill a line of 64 bytes.
+/// Slots per bucket. Together with the marks and links, they fill a 64-byte cache line.
 pub(crate) const SLOTS: usize = 7;
-/// The most a mark counts to.
+/// The value at which an access mark saturates.
 pub(crate) const MARK_MAX: u32 = 3;
 const MARK_BITS: usize = 2;
-/// Where a pointer's tag begins. Addresses of user space end below it on the platforms that Rust
-/// calls 64-bit and that have no second page-table format asked for in so many words.
+/// Bit position of the fingerprint in a pointer. On Rust's 64-bit platforms, user-space addresses
+/// fit in 48 bits unless a process explicitly opts in to a larger address space.
 const TAG_SHIFT: u32 = 48;
 const ADDRESS_MASK: usize = (1 << TAG_SHIFT) - 1;
-/// In the links' word: one flag for each slot, then the number of the next bucket, 0 for none.
+/// Bit position of the overflow link in `links`. The lower bits hold one main-set flag per slot. A
+/// link of 0 means none.
 const NEXT_SHIFT: u32 = 8;
-/// The most buckets of one shard: what is left of the links' word.
+/// Maximum number of buckets per shard, limited by the width of the overflow link.
 const BUCKETS_MAX: usize = 1 << (u32::BITS - NEXT_SHIFT);
 
-/// The upper bits of a slot's word, from the hash; never zero.
+/// The upper 16 bits of a hash, stored in the upper bits of a slot. Never zero.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tag(usize);
 
 impl Tag {
     #[inline]
     pub(crate) fn of(hash: u64) -> Self {
-        // Truncation is none where the assertion holds.
-        const { assert!(usize::BITS == 64, "pointers carry tags in their upper 16 bits") };
+        // The assertion guarantees that the cast is lossless.
+        const { assert!(usize::BITS == 64, "fingerprints need the upper 16 bits of a 64-bit pointer") };
         Self((hash >> TAG_SHIFT) as usize | 1)
     }
 }
 
-/// What was in a slot, to be compared, never to be followed.
+/// The raw contents of a slot, used only for comparison and never dereferenced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Word(usize);
 
@@ -59,14 +60,14 @@ impl<V> Bucket<V> {
         Self { slots, marks: AtomicU32::new(0), links: AtomicU32::new(0) }
     }
 
-    /// Whether the slot's tag is this one.
+    /// Returns `true` if the slot has this fingerprint.
     #[inline]
     pub(crate) fn has(&self, slot: usize, tag: Tag) -> bool {
-        // Relaxed: only compared; a reader that follows the pointer loads it again.
+        // Relaxed: the value is only compared. A reader reloads it before dereferencing.
         self.slots[slot].load(Relaxed).addr() >> TAG_SHIFT == tag.0
     }
 
-    /// The node in a slot, if its tag is this one.
+    /// Returns the slot's node if it has this fingerprint.
     #[inline]
     pub(crate) fn tagged<'g>(
         &self,
@@ -74,22 +75,23 @@ impl<V> Bucket<V> {
         tag: Tag,
         _guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        // Acquire, with the Release of `set`: a node is seen as it was written.
+        // Pairs with the Release half of the swap in `set`, so the node is fully initialised.
         let word = self.slots[slot].load(Acquire);
         if word.addr() >> TAG_SHIFT != tag.0 {
             return None;
         }
         let node = NonNull::new(word.map_addr(|addr| addr & ADDRESS_MASK))?;
-        // SAFETY: the pointer was in a slot while the guard was held. Whoever takes it out gives it
-        // to [`RetiredNodes`], which frees nothing before this guard is dropped, thus not during 'g.
+        // SAFETY: The pointer was loaded from a slot while the guard was held. A writer that
+        // unlinks the node passes it to `RetiredNodes`, which does not free it until this guard is
+        // dropped, so the node outlives `'g`.
         Some(unsafe { NodeRef::new(node) })
     }
 
-    /// The node in a slot, if there is one.
+    /// Returns the slot's node, if any.
     pub(crate) fn node<'g>(&self, slot: usize, _guard: &'g Guard) -> Option<NodeRef<'g, V>> {
         let word = self.slots[slot].load(Acquire);
         let node = NonNull::new(word.map_addr(|addr| addr & ADDRESS_MASK))?;
-        // SAFETY: as in `tagged`.
+        // SAFETY: See `node_matching`.
         Some(unsafe { NodeRef::new(node) })
     }
 
@@ -101,48 +103,49 @@ impl<V> Bucket<V> {
         self.word(slot).0 == 0
     }
 
-    /// Puts a node into a slot and takes out what was there.
+    /// Stores a node in a slot and returns the previous one.
     pub(crate) fn set(&self, slot: usize, tag: Tag, node: Fresh<V>) -> Option<Retired<V>> {
         let node = node.into_raw().as_ptr();
         assert!(node.addr() <= ADDRESS_MASK, "addresses of more than 48 bits are not supported");
         let word = node.map_addr(|addr| addr | tag.0 << TAG_SHIFT);
-        // Release: the node was written before. Acquire: what comes out was written by another.
+        // Release publishes the new node. Acquire makes the old node, which another thread may have
+        // written, visible.
         Self::retired(self.slots[slot].swap(word, AcqRel))
     }
 
-    /// Takes out what is in a slot.
+    /// Unlinks and returns the slot's node.
     pub(crate) fn take(&self, slot: usize) -> Option<Retired<V>> {
         Self::retired(self.slots[slot].swap(ptr::null_mut(), AcqRel))
     }
 
     fn retired(word: *mut Node<V>) -> Option<Retired<V>> {
         let node = NonNull::new(word.map_addr(|addr| addr & ADDRESS_MASK))?;
-        // SAFETY: the exchange took it out of its slot, the only place where it was shared, so this
-        // is the only owner; readers that found it before hold guards.
+        // SAFETY: The swap unlinked the node from its slot, the only place where it was shared, so
+        // this thread is its sole owner. Readers that found it earlier hold guards.
         Some(unsafe { Retired::new(node) })
     }
 
-    /// Frees what is in it. Only for a table that is dropped.
+    /// Frees all nodes in the bucket. Must be called only when the table is being dropped.
     pub(crate) fn free(&mut self) {
         for slot in 0..SLOTS {
-            // Looked at first: what was never used is not written to.
+            // Check first, to avoid writing to pages that were never used.
             if self.is_free(slot) {
                 continue;
             }
             let Some(retired) = self.take(slot) else { continue };
-            // SAFETY: the table is borrowed by nobody as it is dropped, so no reader can hold a node
-            // that was still in a slot.
+            // SAFETY: The table is being dropped and is not borrowed, so no reader can hold a node
+            // that was still linked.
             drop(unsafe { retired.into_fresh() });
         }
     }
 
-    /// How often the slot was found lately.
+    /// Returns the slot's access mark, a saturating count of recent hits.
     #[inline]
     pub(crate) fn mark(&self, slot: usize) -> u32 {
         self.marks.load(Relaxed) >> (slot * MARK_BITS) & MARK_MAX
     }
 
-    /// Counts that the slot was found, and writes only if that changes the mark.
+    /// Increments the slot's access mark. Does not write if the mark is saturated.
     #[inline]
     pub(crate) fn found(&self, slot: usize) {
         let marks = self.marks.load(Relaxed);
@@ -156,7 +159,7 @@ impl<V> Bucket<V> {
         self.marks.store(cleared | mark << (slot * MARK_BITS), Relaxed);
     }
 
-    /// Whether the slot's entry is settled: past its time as a newcomer.
+    /// Returns `true` if the slot's entry is in the main set, and `false` if it is probationary.
     pub(crate) fn is_settled(&self, slot: usize) -> bool {
         self.links.load(Relaxed) >> slot & 1 != 0
     }
@@ -166,27 +169,28 @@ impl<V> Bucket<V> {
         self.links.store(others | u32::from(settled) << slot, Relaxed);
     }
 
-    /// The bucket that has what did not fit here, by its number within the shard.
+    /// Returns the index, within the shard, of this bucket's overflow bucket.
     #[inline]
     pub(crate) fn next(&self) -> Option<usize> {
-        // Acquire, with `set_next`. Widening.
+        // Pairs with the Release store in `set_next`.
         match (self.links.load(Acquire) >> NEXT_SHIFT) as usize {
             0 => None,
             next => Some(next),
         }
     }
 
-    /// Links a bucket, for good. Its number is not 0.
+    /// Permanently links an overflow bucket. `next` must not be 0.
     pub(crate) fn set_next(&self, next: usize) {
         debug_assert!(next > 0 && next < BUCKETS_MAX);
         let flags = self.links.load(Relaxed) & ((1 << NEXT_SHIFT) - 1);
-        // Truncation: `BUCKETS_MAX`.
+        // `next` is below `BUCKETS_MAX`, so the cast is lossless.
         self.links.store(flags | (next as u32) << NEXT_SHIFT, Release);
     }
 }
 
-// SAFETY: a bucket hands out shared references to values on any thread (`V: Sync`), and values put
-// in by one thread are dropped by another (`V: Send`). Its own state is atomic.
+// SAFETY: A bucket hands out shared references to values on any thread, which requires `V: Sync`.
+// Values inserted by one thread are dropped by another, which requires `V: Send`. The bucket's own
+// state is atomic.
 unsafe impl<V: Send + Sync> Send for Bucket<V> {}
-// SAFETY: as for `Send`.
+// SAFETY: See the `Send` implementation.
 unsafe impl<V: Send + Sync> Sync for Bucket<V> {}

@@ -23,10 +23,11 @@ pub(super) use retired::{Garbage, RetiredNodes, STORES_LEAVING_MAX};
 pub use zeroed::NoMemory;
 pub(super) use zeroed::Zeroed;
 
-/// Asks for the first line of memory of a place without waiting for it.
+/// Prefetches the cache line at `address`.
 pub(super) fn prefetch<T>(place: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: a hint, which reads nothing; every processor of this kind knows it.
+    // SAFETY: A prefetch is only a hint and does not dereference the pointer. Every x86-64 CPU
+    // supports the instruction.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(place.cast());

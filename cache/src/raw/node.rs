@@ -1,7 +1,7 @@
 //! A cache entry in a single allocation: header, value, tags and key.
 //!
 //! A node is initialised before it is published, and only its expiry changes afterwards. It is
-//! freed once, by the [`Fresh`] that owns it.
+//! freed once, by the [`OwnedNode`] that owns it.
 //!
 //! Layout: [`Node`], then the tags (`u32` each), then the bytes of the key.
 
@@ -17,32 +17,32 @@ use crate::sync::quietly;
 
 use crate::clock::Tick;
 
-/// Bits of the lengths' word that hold the key's, those that count tags, and the others, which number the policy.
+/// Width of the key length in `lengths`. It is followed by the tag count and the policy number.
 const KEY_LEN_BITS: u32 = 17;
 const TAG_COUNT_BITS: u32 = 7;
 const KEY_LEN_MASK: u32 = (1 << KEY_LEN_BITS) - 1;
 const TAG_COUNT_MASK: u32 = (1 << TAG_COUNT_BITS) - 1;
 const POLICY_SHIFT: u32 = KEY_LEN_BITS + TAG_COUNT_BITS;
 
-/// What an entry is made with, but for its key, tags and value.
+/// An entry's metadata, excluding its key, tags and value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Header {
     pub(crate) hash: u64,
-    /// The fence's counter when the value's load, or the write, began.
+    /// The fence number at the start of the value's load or write.
     pub(crate) born: u64,
-    /// When that was.
+    /// The start time of the load or write.
     pub(crate) filled: Tick,
-    /// From when on it is not returned; moves while it is used, if the cache says so.
+    /// When the entry expires. Hits extend this if there is a time to idle or an adaptive TTL.
     pub(crate) expires: Tick,
-    /// The latest that `expires` may move to.
+    /// The latest time to which `expires` may be extended.
     pub(crate) until: Tick,
     pub(crate) weight: u32,
-    /// The number of its key's policy.
+    /// The number of the key's policy.
     pub(crate) policy: u8,
 }
 
-/// In memory. 36 bytes and the value. What a hit reads comes last, next to the key, so that it lies
-/// in as few cache lines as it can.
+/// The fixed-size part of an entry: a 36-byte header and the value. The fields that a hit reads
+/// come last, next to the key, so that a hit touches as few cache lines as possible.
 #[repr(C)]
 pub(super) struct Node<V> {
     hash: u64,
@@ -56,9 +56,9 @@ pub(super) struct Node<V> {
 }
 
 impl<V> Node<V> {
-    /// Where the tail begins, and the whole.
+    /// Returns the offset of the tags and the layout of the entire allocation.
     fn layout(tags: usize, key: usize) -> (usize, Layout) {
-        let fits = "invariant: a key has 64 KiB at most, and tags are few";
+        let fits = "invariant: keys are at most 64 KiB and tags are few";
         let tail = Layout::array::<u32>(tags).expect(fits);
         let (whole, offset) = Layout::new::<Self>().extend(tail).expect(fits);
         let (whole, _) = whole.extend(Layout::array::<u8>(key).expect(fits)).expect(fits);
@@ -66,7 +66,6 @@ impl<V> Node<V> {
     }
 
     const fn key_len(lengths: u32) -> usize {
-        // Widening.
         (lengths & KEY_LEN_MASK) as usize
     }
 
@@ -75,30 +74,34 @@ impl<V> Node<V> {
     }
 }
 
-/// A node that nobody else can see: new, or back from [`RetiredNodes`](super::RetiredNodes).
-/// Dropping it frees it, and never panics, whatever its value does: nodes are dropped many at a time.
+/// An exclusively owned node: newly allocated, or reclaimed by
+/// [`RetiredNodes`](super::RetiredNodes).
+///
+/// Dropping it frees the node. The drop never panics, even if the value's destructor does, because
+/// nodes are dropped in batches.
 pub(crate) struct Fresh<V> {
     node: NonNull<Node<V>>,
     owns: PhantomData<Node<V>>,
 }
 
-// SAFETY: a `Fresh` is the only way to its node, like a `Box`; values may move between threads if
-// `V` may.
+// SAFETY: Like a `Box`, an `OwnedNode` is the only pointer to its node, so it can be sent to
+// another thread if `V` can.
 unsafe impl<V: Send> Send for Fresh<V> {}
 
 impl<V> Fresh<V> {
-    /// Puts an entry into memory of its own.
+    /// Allocates a node.
     ///
     /// # Panics
-    /// With 128 KiB of key or more, or 128 tags or more; callers check lower limits.
+    /// Panics if the key has 128 KiB or more, or there are 128 tags or more. Callers enforce lower
+    /// limits.
     pub(crate) fn new(header: Header, tags: &[u32], key: &[u8], value: V) -> Self {
         let fits = key.len() <= KEY_LEN_MASK as usize && tags.len() <= TAG_COUNT_MASK as usize;
         assert!(fits, "key or tags too long");
-        // Truncation: both fit, as asserted.
+        // The assertion guarantees that both casts are lossless.
         let lengths = (tags.len() as u32) << KEY_LEN_BITS | key.len() as u32;
         let lengths = u32::from(header.policy) << POLICY_SHIFT | lengths;
         let (offset, layout) = Node::<V>::layout(tags.len(), key.len());
-        // SAFETY: the layout has a size: a node has at least its header.
+        // SAFETY: The layout is not zero-sized, because it includes the header.
         let memory = unsafe { alloc::alloc(layout) };
         let Some(node) = NonNull::new(memory.cast::<Node<V>>()) else {
             alloc::handle_alloc_error(layout)
@@ -106,9 +109,9 @@ impl<V> Fresh<V> {
         let Header { hash, born, filled, expires, until, weight, .. } = header;
         let (filled, expires) = (AtomicU32::new(filled.0), AtomicU32::new(expires.0));
         let whole = Node { hash, until, weight, born, filled, lengths, expires, value };
-        // SAFETY: the memory is ours alone, laid out for a node, `tags.len()` numbers from `offset`
-        // on, which is aligned for them, and `key.len()` bytes after these; the sources are
-        // borrowed and can't overlap with memory that is new.
+        // SAFETY: The allocation is exclusively owned. Its layout has space for a `Node`, for
+        // `tags.len()` aligned `u32`s at `offset`, and for `key.len()` bytes after them. The
+        // sources are live borrows, so they cannot overlap the new allocation.
         unsafe {
             node.as_ptr().write(whole);
             let tail = memory.add(offset);
@@ -119,7 +122,7 @@ impl<V> Fresh<V> {
         Self { node, owns: PhantomData }
     }
 
-    /// Asks for the first line of its memory without waiting for it.
+    /// Prefetches the node's first cache line.
     pub(crate) fn prefetch(&self) {
         super::prefetch(self.node.as_ptr());
     }
@@ -128,16 +131,19 @@ impl<V> Fresh<V> {
         NodeRef { node: self.node, guard: PhantomData }
     }
 
-    /// Gives the node away, as a pointer that must come back by [`from_raw`](Self::from_raw).
+    /// Converts the node into a raw pointer, which must be passed to [`from_raw`](Self::from_raw)
+    /// to free it.
     pub(super) fn into_raw(self) -> NonNull<Node<V>> {
         let node = self.node;
         std::mem::forget(self);
         node
     }
 
+    /// Takes back ownership of a node.
+    ///
     /// # Safety
-    /// The pointer came from [`into_raw`](Self::into_raw), comes back once, and nobody else can
-    /// reach the node any more.
+    /// The pointer must come from [`into_raw`](Self::into_raw) and must be passed here only once.
+    /// No other thread may be able to reach the node.
     pub(super) unsafe fn from_raw(node: NonNull<Node<V>>) -> Self {
         Self { node, owns: PhantomData }
     }
@@ -146,8 +152,9 @@ impl<V> Fresh<V> {
 impl<V> Drop for Fresh<V> {
     fn drop(&mut self) {
         let node = self.node.as_ptr();
-        // SAFETY: by `from_raw`'s contract, or because it never left, the node is ours alone. It
-        // was allocated with the layout of these same lengths, and isn't used after this.
+        // SAFETY: The node is exclusively owned, either by the contract of `from_raw` or because it
+        // was never shared. It was allocated with the layout computed from these same lengths, and
+        // is not used afterwards.
         unsafe {
             let lengths = (*node).lengths;
             let (tags, key) = (Node::<V>::tag_count(lengths), Node::<V>::key_len(lengths));
@@ -160,7 +167,7 @@ impl<V> Drop for Fresh<V> {
     }
 }
 
-/// A node as a reader sees it, for as long as the guard is held that kept it from being freed.
+/// A shared reference to a node, valid while the epoch guard that protects it is held.
 pub(crate) struct NodeRef<'g, V> {
     node: NonNull<Node<V>>,
     guard: PhantomData<&'g Node<V>>,
@@ -176,15 +183,15 @@ impl<V> Copy for NodeRef<'_, V> {}
 
 impl<'g, V> NodeRef<'g, V> {
     /// # Safety
-    /// The node is not freed during `'g`.
+    /// The node must not be freed during `'g`.
     pub(super) unsafe fn new(node: NonNull<Node<V>>) -> Self {
         Self { node, guard: PhantomData }
     }
 
     #[inline]
     fn node(self) -> &'g Node<V> {
-        // SAFETY: by `new`'s contract the node lives during 'g, and nobody has it mutably: it is
-        // written before it is shared, and freed after.
+        // SAFETY: By the contract of `new`, the node is live for `'g`. No mutable reference exists,
+        // because the node is initialised before it is shared and freed only afterwards.
         unsafe { self.node.as_ref() }
     }
 
@@ -218,15 +225,16 @@ impl<'g, V> NodeRef<'g, V> {
         Tick(self.node().expires.load(Relaxed))
     }
 
-    /// The number of its key's policy.
+    /// Returns the number of the key's policy.
     #[inline]
     pub(crate) fn policy(self) -> u8 {
-        // Truncation: what is left are its bits.
+        // Only the policy's 8 bits remain after the shift.
         (self.node().lengths >> POLICY_SHIFT) as u8
     }
 
-    /// Marks an entry as stale, and keeps its expiry where it says when it was filled: nobody asks for that
-    /// where stale values are kept. For who has the shard's lock.
+    /// Marks the entry as stale. The caller must hold the shard's lock.
+    ///
+    /// The original expiry is moved to `filled_at`, which is not otherwise needed for stale values.
     pub(crate) fn mark_stale(self) {
         let expires = self.expires();
         if expires != Tick::STALE {
@@ -235,9 +243,9 @@ impl<'g, V> NodeRef<'g, V> {
         }
     }
 
-    /// Moves the expiry from `expires` on, unless somebody has set or moved it meanwhile.
+    /// Extends the expiry from `expires` to `extended`, unless another thread has changed it.
     pub(crate) fn postpone(self, expires: Tick, later: Tick) {
-        // Whoever was quicker has as good an answer.
+        // If another thread wins the race, its value is equally valid.
         let _ = self.node().expires.compare_exchange(expires.0, later.0, Relaxed, Relaxed);
     }
 
@@ -249,9 +257,9 @@ impl<'g, V> NodeRef<'g, V> {
     #[inline]
     pub(crate) fn tags(self) -> &'g [u32] {
         let count = Node::<V>::tag_count(self.node().lengths);
-        // SAFETY: `Fresh::new` wrote this many numbers there, within the same allocation, aligned;
-        // they live as long as the node and are never written again. The pointer comes from the
-        // allocation, not from a reference to its head.
+        // SAFETY: `OwnedNode::new` wrote `count` aligned `u32`s at this address, within the node's
+        // allocation. They live as long as the node and are never modified. The pointer is derived
+        // from the allocation, not from a reference to the header, so it may access them.
         unsafe { slice::from_raw_parts(self.tail().cast::<u32>(), count) }
     }
 
@@ -259,17 +267,17 @@ impl<'g, V> NodeRef<'g, V> {
     pub(crate) fn key(self) -> &'g [u8] {
         let lengths = self.node().lengths;
         let (tags, len) = (Node::<V>::tag_count(lengths), Node::<V>::key_len(lengths));
-        // SAFETY: as for the tags; the key's bytes follow them.
+        // SAFETY: The same argument as in `tags` applies. The key's bytes follow the tags.
         unsafe { slice::from_raw_parts(self.tail().add(size_of::<u32>() * tags), len) }
     }
 
     #[inline]
     fn tail(self) -> *const u8 {
-        // Every type's size is a multiple of its alignment, and a node's is eight at least, so the
-        // tags need no padding: this is the offset that `layout` computes.
+        // A type's size is a multiple of its alignment, and a node's alignment is at least 8. The
+        // tags therefore need no padding, and this is the offset that `layout` computes.
         const { assert!(align_of::<Node<V>>() >= align_of::<u32>()) };
-        // SAFETY: one past the head is within the allocation, or just past it when there is no
-        // tail.
+        // SAFETY: The end of the `Node` is within the allocation, or one past its end if there are
+        // no tags and the key is empty.
         unsafe { self.node.as_ptr().cast::<u8>().add(size_of::<Node<V>>()) }
     }
 }

@@ -17,43 +17,45 @@ use crate::sync::{Guard, Home, INTERLEAVED, SegQueue, drop_later, quietly, store
 use super::node::{Fresh, Node};
 use crate::removal::{Listener, Removal, RemovalCause};
 
-/// Nodes that wait together: the more, the less each costs; what waits is memory, 64 shards of it.
+/// Number of nodes that are retired together. Larger batches cost less per node, but each of up to
+/// 64 shards keeps a partial batch in memory.
 const BATCH: usize = if INTERLEAVED { 1 } else { 32 };
-/// Values that may wait to be dropped, whatever a store holds: more than come at once when the
-/// collector lets go of what it held back, and what a caller can replace while the application's
-/// `Drop` waits for a lock of his.
+/// Lower bound on the drop backlog's limit, regardless of the store's capacity. It exceeds the
+/// burst that the collector can release at once, and the number of values that a caller can replace
+/// while a destructor waits for a lock that the caller holds.
 const LEAVING_MIN: u64 = 1 << 16;
-/// The same where values have a weight, and their sum is the limit: only what can come at once.
+/// Backlog size below which the weight limit is not applied. It only needs to cover one burst.
 const LEAVING_WEIGHED_MIN: u64 = 1 << 12;
-/// Dropped caches that may wait with all they held. With more, the application goes on making caches
-/// while its values' `Drop` blocks.
+/// Maximum number of dropped caches whose contents may wait for the drop thread. Exceeding it means
+/// that the application keeps creating caches while a destructor blocks.
 pub(crate) const STORES_LEAVING_MAX: usize = 1 << 10;
 
-/// A node that was taken out of its slot. Readers may still hold it. To be given to
-/// [`RetiredNodes`]; dropping it leaks it.
-#[must_use = "a retired node is leaked unless `RetiredNodes` gets it"]
+/// An unlinked node that readers may still hold. It must be passed to [`RetiredNodes`], because
+/// dropping it leaks the node.
+#[must_use = "a retired node is leaked unless it is passed to `RetiredNodes`"]
 pub(crate) struct Retired<V>(NonNull<Node<V>>);
 
-// SAFETY: it is an owner like `Fresh`, and does not even read.
+// SAFETY: Like `OwnedNode`, this type owns its node, and it never accesses the node.
 unsafe impl<V: Send> Send for Retired<V> {}
 
 impl<V> Retired<V> {
     /// # Safety
-    /// The node came from `Fresh::into_raw`, and was taken out of the only place where it was
-    /// shared, by the caller.
+    /// The pointer must come from `OwnedNode::into_raw`, and the caller must have unlinked it from
+    /// the only place where it was shared.
     pub(super) unsafe fn new(node: NonNull<Node<V>>) -> Self {
         Self(node)
     }
 
     /// # Safety
-    /// No reader can hold the node any more.
+    /// No reader may still hold the node.
     pub(super) unsafe fn into_fresh(self) -> Fresh<V> {
-        // SAFETY: the caller's promise, and `new`'s.
+        // SAFETY: The contract of `new` gives the pointer's origin and unique ownership, and the
+        // caller guarantees that no reader remains.
         unsafe { Fresh::from_raw(self.0) }
     }
 }
 
-/// What was taken out of one store and can be freed.
+/// A store's removed nodes that no reader can access, and the accounting of its drop backlog.
 pub(crate) struct Garbage<V>(Arc<Heap<V>>);
 
 impl<V> Clone for Garbage<V> {
@@ -63,22 +65,22 @@ impl<V> Clone for Garbage<V> {
 }
 
 struct Heap<V> {
-    /// Whether values are dropped by the thread for it, and not by writers.
+    /// Whether values are dropped on the drop thread instead of by writers.
     is_foreign: bool,
-    /// Values that may wait for that thread, and what they may weigh together.
+    /// Limits on the number and the total weight of values waiting for the drop thread.
     leaving_max: u64,
     leaving_weight_max: Option<u64>,
-    /// Told of what goes.
     listener: Foreign<Listener<V>>,
     home: Home,
-    /// For writers to free. Its size is bounded by what was retired, hence by what was stored.
+    /// Batches for writers to free. Bounded by the number of retired nodes, and so by the number of
+    /// insertions.
     batches: SegQueue<Vec<Fresh<V>>>,
-    /// Values on their way to the dropping thread, and what they weigh.
+    /// The number and the total weight of values waiting for the drop thread.
     leaving: AtomicU64,
     leaving_weight: AtomicU64,
 }
 
-/// Something of the application's, which is dropped as its values are.
+/// An application object that, like a value, is dropped on the drop thread.
 struct Foreign<T> {
     what: Option<T>,
     leave: fn(T),
@@ -90,7 +92,7 @@ impl<T> Drop for Foreign<T> {
     }
 }
 
-/// Entries that the listener is to be told of, by the thread that drops them.
+/// Removed entries that are passed to the listener when the drop thread drops this batch.
 struct Untold<V> {
     nodes: Vec<(Fresh<V>, RemovalCause)>,
     heap: Arc<Heap<V>>,
@@ -107,7 +109,7 @@ impl<V> Drop for Untold<V> {
     }
 }
 
-/// Something on its way to the dropping thread.
+/// An item in the drop thread's queue, which is subtracted from the backlog when it is dropped.
 struct Leaving<V, T> {
     what: Option<T>,
     values: u64,
@@ -117,7 +119,7 @@ struct Leaving<V, T> {
 
 impl<V, T> Drop for Leaving<V, T> {
     fn drop(&mut self) {
-        // A panic must not keep it from being counted.
+        // Update the counters even if the destructor panics.
         quietly(|| self.what = None);
         self.heap.leaving.fetch_sub(self.values, Relaxed);
         self.heap.leaving_weight.fetch_sub(self.weight, Relaxed);
@@ -125,8 +127,10 @@ impl<V, T> Drop for Leaving<V, T> {
 }
 
 impl<V: Send + Sync + 'static> Garbage<V> {
-    /// `is_foreign`: whether to drop a value runs code of the application, or there is a `listener`. `capacity` and
-    /// `weight_max` are what the store may hold.
+    /// Creates the garbage list for a store with the given `capacity` and `weight_max`.
+    ///
+    /// `is_foreign` must be `true` if dropping a value runs application code or there is a
+    /// `listener`.
     pub(crate) fn new(
         is_foreign: bool,
         (capacity, weight_max): (usize, Option<u64>),
@@ -144,8 +148,8 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         }))
     }
 
-    /// Whether too many values wait for the dropping thread: the application's `Drop` blocks, or is slow.
-    /// In a fork it is always so.
+    /// Returns `true` if the drop backlog is full because destructors are blocked or slow. Always
+    /// returns `true` in a forked child.
     pub(crate) fn is_clogged(&self) -> bool {
         let heap = &*self.0;
         if !heap.home.is_here() {
@@ -160,23 +164,24 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         values > heap.leaving_max || is_heavy || stores_leaving() > STORES_LEAVING_MAX
     }
 
-    /// Whether somebody is told of what goes.
+    /// Returns `true` if the store has a removal listener.
     pub(crate) fn tells(&self) -> bool {
         self.0.listener.what.is_some()
     }
 
-    /// What writers are to free.
+    /// Takes a batch for a writer to free.
     #[inline]
     pub(crate) fn pop(&self) -> Option<Vec<Fresh<V>>> {
         self.0.batches.pop()
     }
 
-    /// How many values wait for the dropping thread, and what they weigh.
+    /// Returns the number and the total weight of values waiting for the drop thread.
     pub(crate) fn leaving(&self) -> (u64, u64) {
         (self.0.leaving.load(Relaxed), self.0.leaving_weight.load(Relaxed))
     }
 
-    /// Drops something that holds `values` values of this weight, or has it dropped.
+    /// Drops `item`, inline or on the drop thread. It contains `values` values with a total of
+    /// `weight`.
     pub(crate) fn discard<T: Send + 'static>(&self, what: T, values: u64, weight: u64) {
         if !self.0.is_foreign {
             return drop(what);
@@ -202,7 +207,7 @@ impl<V: Send + Sync + 'static> Garbage<V> {
     }
 }
 
-/// What one shard retired and has not handed over, and what that weighs, where it is known.
+/// A shard's current batch of retired nodes, and its total weight if entries are weighted.
 pub(crate) struct RetiredNodes<V> {
     retired: Vec<(Retired<V>, RemovalCause)>,
     weight: u64,
@@ -227,7 +232,7 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         }
     }
 
-    /// Starts the waiting for all that is here.
+    /// Defers the current batch until all active readers have unpinned.
     pub(crate) fn hand_over(&mut self, guard: &Guard, garbage: &Garbage<V>) {
         if self.retired.is_empty() {
             return;
@@ -237,9 +242,9 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         let garbage = garbage.clone();
         guard.defer(move || {
             let free = batch.into_iter();
-            // SAFETY: each was retired before this closure was deferred, and closures run when all
-            // guards of that moment are gone. Guards taken later can't have found the nodes, which
-            // were out of their slots by then.
+            // SAFETY: Each node was unlinked before this closure was deferred, and the closure runs
+            // only after all guards held at that time are dropped. Guards created later cannot have
+            // reached the nodes, which were already unlinked.
             garbage.take(free.map(|(node, cause)| (unsafe { node.into_fresh() }, cause)), weight);
         });
     }
@@ -248,8 +253,8 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
 impl<V> Drop for RetiredNodes<V> {
     fn drop(&mut self) {
         for (node, _) in self.retired.drain(..) {
-            // SAFETY: they are dropped with its table, which nobody borrows any more, so nobody
-            // reads either.
+            // SAFETY: `RetiredNodes` is dropped only with its table, which is no longer borrowed,
+            // so there are no readers.
             drop(unsafe { node.into_fresh() });
         }
     }

@@ -13,34 +13,38 @@ use super::bucket::Bucket;
 use crate::sync::INTERLEAVED;
 use crate::sync::atomic::AtomicU64;
 
-/// From this size on a block is mapped. A process has some 65,000 mappings, so small ones are not.
-/// A campaign of the simulator makes hundreds of caches a second, and clears their tables faster than it maps them.
+/// Smallest block that is mapped directly. A process is limited to about 65,000 mappings, so
+/// smaller blocks use the allocator. The threshold is higher for simulator campaigns, which create
+/// hundreds of caches per second and clear their tables faster than they can map them.
 const MAPPED_MIN: usize = if cfg!(campaign) { 1 << 20 } else { 64 << 10 };
 
-/// What is valid when all of its bytes are zero, and needs no drop.
+/// A type for which all-zero bytes are a valid value.
 ///
 /// # Safety
-/// It has to be so.
+/// The all-zero bit pattern must be a valid value of the type, and the type must not need to be
+/// dropped.
 pub(crate) unsafe trait Zeroable {
-    /// The same, for atomics of tests, which are more than their bits.
+    /// Returns the zero value. Used for the test scheduler's atomics, which have additional state.
     fn zero() -> Self;
 }
 
-// SAFETY: it has the representation of a `u64`, but for tests, which ask for `zero`.
+// SAFETY: `AtomicU64` has the representation of a `u64`. The test scheduler's replacement does not,
+// but is initialised with `zero`.
 unsafe impl Zeroable for AtomicU64 {
     fn zero() -> Self {
         Self::new(0)
     }
 }
 
-// SAFETY: a plain number.
+// SAFETY: Every bit pattern is a valid `u32`.
 unsafe impl Zeroable for u32 {
     fn zero() -> Self {
         0
     }
 }
 
-// SAFETY: null pointers, no marks, no links. The buckets of a table are emptied before it is dropped.
+// SAFETY: A zeroed bucket has null pointers, no marks and no links. A table empties its buckets
+// before it is dropped.
 unsafe impl<V> Zeroable for Bucket<V> {
     fn zero() -> Self {
         Self::new()
@@ -54,7 +58,7 @@ pub struct NoMemory {
     pub bytes: usize,
 }
 
-/// So many items that began as zeros.
+/// An owned slice whose items are initially zero.
 pub(crate) struct Zeroed<T> {
     items: NonNull<[T]>,
     memory: Memory,
@@ -63,36 +67,37 @@ pub(crate) struct Zeroed<T> {
 enum Memory {
     None,
     Allocated(Layout),
-    Mapped(#[expect(dead_code, reason = "it is only held, to be unmapped with this")] MmapMut),
+    Mapped(#[expect(dead_code, reason = "held only so that it is unmapped on drop")] MmapMut),
 }
 
 impl<T: Zeroable> Zeroed<T> {
-    /// # Errors
-    /// [`NoMemory`], where the system says so at once. Mostly it promises more than it has.
+    /// Allocates `count` zeroed items. Fails only if the operating system refuses immediately,
+    /// which is rare because it usually overcommits.
     pub(crate) fn new(count: usize) -> Result<Self, NoMemory> {
         let layout = Layout::array::<T>(count).map_err(|_| NoMemory { bytes: usize::MAX })?;
         let bytes = layout.size();
         let none = NoMemory { bytes };
         let (first, memory) = if bytes < MAPPED_MIN || cfg!(miri) {
-            assert!(bytes > 0, "invariant: tables have a size");
-            // SAFETY: the size is not 0.
+            assert!(bytes > 0, "invariant: tables are not empty");
+            // SAFETY: The layout is not zero-sized, as asserted above.
             let first = NonNull::new(unsafe { alloc::alloc_zeroed(layout) }).ok_or(none)?;
             (first, Memory::Allocated(layout))
         } else {
-            // Pages that are never written to are not to be paid for, where the system can do so.
+            // Where supported, do not reserve swap for pages that may never be written.
             let mut mapped =
                 MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(|_| none)?;
-            // Else the first entry of each half a million may take two megabytes.
+            // With huge pages, the first entry in each range of half a million could commit 2 MB.
             #[cfg(target_os = "linux")]
             let _ = mapped.advise(memmap2::Advice::NoHugePage);
             let first = NonNull::new(mapped.as_mut_ptr()).ok_or(none)?;
             (first, Memory::Mapped(mapped))
         };
-        const { assert!(align_of::<T>() <= 4_096, "a page is aligned for it") };
+        const { assert!(align_of::<T>() <= 4_096, "alignment must not exceed the page size") };
         let first = first.cast::<T>();
         if INTERLEAVED {
             for number in 0..count {
-                // SAFETY: within the memory, aligned, and ours alone.
+                // SAFETY: The pointer is in bounds and aligned, and the memory is exclusively
+                // owned.
                 unsafe { first.add(number).write(T::zero()) };
             }
         }
@@ -100,7 +105,7 @@ impl<T: Zeroable> Zeroed<T> {
     }
 }
 
-/// None.
+/// An empty slice.
 impl<T> Default for Zeroed<T> {
     fn default() -> Self {
         let items = NonNull::slice_from_raw_parts(NonNull::dangling(), 0);
@@ -113,15 +118,15 @@ impl<T> Deref for Zeroed<T> {
 
     #[inline]
     fn deref(&self) -> &[T] {
-        // SAFETY: `new` made so many there, which live as long as this does, and nobody has them
-        // mutably but by `deref_mut`.
+        // SAFETY: `new` initialised all items, and they live as long as `self`. The only mutable
+        // access is through `deref_mut`, which borrows `self` exclusively.
         unsafe { self.items.as_ref() }
     }
 }
 
 impl<T> DerefMut for Zeroed<T> {
     fn deref_mut(&mut self) -> &mut [T] {
-        // SAFETY: as in `deref`; this is borrowed mutably.
+        // SAFETY: See `deref`. `self` is borrowed exclusively.
         unsafe { self.items.as_mut() }
     }
 }
@@ -129,21 +134,21 @@ impl<T> DerefMut for Zeroed<T> {
 impl<T> Drop for Zeroed<T> {
     fn drop(&mut self) {
         if INTERLEAVED {
-            // SAFETY: `new` wrote each of them; nobody has them any more.
+            // SAFETY: `new` wrote every item, and no borrows remain.
             unsafe { self.items.drop_in_place() };
         }
         match &self.memory {
-            // SAFETY: allocated with this layout, and freed once.
+            // SAFETY: The block was allocated with this layout and is freed only here.
             Memory::Allocated(layout) => unsafe {
                 alloc::dealloc(self.items.cast::<u8>().as_ptr(), *layout);
             },
-            // The latter is unmapped with it.
+            // A mapping is unmapped when its field is dropped.
             Memory::None | Memory::Mapped(_) => {}
         }
     }
 }
 
-// SAFETY: it owns its items as a boxed slice would.
+// SAFETY: `Zeroed` owns its items like a boxed slice.
 unsafe impl<T: Send> Send for Zeroed<T> {}
-// SAFETY: as for `Send`.
+// SAFETY: See the `Send` implementation.
 unsafe impl<T: Sync> Sync for Zeroed<T> {}

@@ -22,8 +22,8 @@ use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicU64, fence};
 use crate::sync::{Guard, INTERLEAVED, MutexGuard, pin};
 
-/// How often several keys are looked up before it is done under the locks of their shards: only where
-/// group follows group does one in a few look-ups meet one.
+/// Optimistic attempts of a multi-key read before it locks the shards. Conflicts are frequent (one
+/// read in a few) only when group writes run back to back.
 const TRIES: usize = if INTERLEAVED { 2 } else { 8 };
 
 /// A change to one key in an atomic multi-key operation.
@@ -66,7 +66,7 @@ pub enum NotCommitted {
     },
 }
 
-/// How many groups have begun to change entries of a store, and how many have ended.
+/// Seqlock counters: the numbers of started and finished group writes.
 #[derive(Default)]
 pub(super) struct Groups {
     begun: AtomicU64,
@@ -74,22 +74,25 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Runs a change that is to be seen as one. Under the locks of all that it touches.
+    /// Runs `change` so that multi-key reads see all or none of it. The caller must hold the locks
+    /// of all affected shards.
     fn as_one<R>(&self, change: impl FnOnce() -> R) -> R {
-        // Relaxed: slots are written by Release after it, so who finds one changed finds this as well.
+        // Relaxed is enough: the slots are written with Release after this, so a reader that sees a
+        // changed slot also sees this increment.
         self.begun.fetch_add(1, Relaxed);
         let changed = change();
-        // Release, with the Acquire in `find_all`: who counts this group finds all of it.
+        // Pairs with the Acquire load in `find_all`: a reader that counts this group sees all of
+        // its changes.
         self.ended.fetch_add(1, Release);
         changed
     }
 }
 
-/// The shards of a group under their locks.
+/// The locked shards of a multi-key operation.
 struct LockedShards<'a, V> {
     store: &'a Store<V>,
     guard: &'a Guard,
-    /// By number, ascending.
+    /// Sorted by shard index.
     shards: Vec<(usize, MutexGuard<'a, Shard<V>>)>,
 }
 
@@ -102,12 +105,12 @@ impl<V: Send + Sync + 'static> LockedShards<'_, V> {
         let Self { store, guard, shards } = self;
         let number = store.shard_of(hash);
         let place = shards.binary_search_by_key(&number, |&(number, _)| number);
-        let (_, shard) = &mut shards[place.expect("invariant: all of the group's are locked")];
+        let (_, shard) = &mut shards[place.expect("invariant: every shard of the group is locked")];
         let (context, first) = (store.context(number, guard), store.first_of(hash));
         store.change_locked(shard, &context, |shard, context| change(shard, context, first))
     }
 
-    /// Drops what has a hash, and has loads and writes of it that are under way refused.
+    /// Removes the entries with this hash, and fences out its in-flight loads and writes.
     fn remove(&mut self, hash: KeyHash, mark: Mark) {
         let store = self.store;
         self.change(hash, |shard, context, first| {
@@ -117,7 +120,7 @@ impl<V: Send + Sync + 'static> LockedShards<'_, V> {
     }
 }
 
-/// A key of a group whose value was weighed.
+/// A change whose value has been weighed.
 struct Weighed<'a, V: Send + Sync + 'static> {
     hash: KeyHash,
     key: &'a [u8],
@@ -152,17 +155,17 @@ impl<V: Send + Sync + 'static> Store<V> {
         let find =
             || -> Vec<_> { keys.iter().map(|&(hash, key)| self.find(hash, key, guard)).collect() };
         for _ in 0..TRIES {
-            // Acquire, with the Release in `as_one`.
+            // Pairs with the Release increment in `atomically`.
             let ended = self.groups.ended.load(Acquire);
             let found = find();
-            // With the Release by which slots are written: see `as_one`.
+            // Pairs with the Release writes of the slots. See `atomically`.
             fence(Acquire);
             if self.groups.begun.load(Relaxed) == ended {
                 return found;
             }
         }
         if !self.is_here() {
-            // Somebody was changing a group as the process was forked: it stays half changed here.
+            // The process forked during a group write, which stays half applied in the child.
             return vec![None; keys.len()];
         }
         let _locked = self.lock_shards(keys.iter().map(|&(hash, _)| hash), guard);
@@ -239,7 +242,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             let conditioned = conditions.iter().map(|condition| condition.hash);
             let written = weighed.iter().map(|change| change.hash);
             let mut shards = self.lock_shards(conditioned.chain(written), &guard);
-            // An invalidation of more than these keys comes before all of this, or after it.
+            // Order bulk invalidations entirely before or after the transaction.
             let broad = self.fence.hold_off();
             for (place, &Condition { hash, key, version }) in conditions.iter().enumerate() {
                 let found = shards.change(hash, |shard, context, first| {
@@ -260,10 +263,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         Ok(version)
     }
 
-    /// Does all changes as one. What it returns is to be dropped after unlocking.
+    /// Applies all changes atomically. The caller must drop the result after unlocking.
     ///
-    /// All old values are out before the first new one is in. Not so `in_place`: there a key that has a value
-    /// all the time is never without one.
+    /// All old values are removed before the first new one is inserted, unless `in_place` is set.
+    /// In that case values are overwritten, so a key that has a value before and after is never
+    /// absent.
     fn replace(
         &self,
         shards: &mut LockedShards<'_, V>,
@@ -282,7 +286,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                     let invalidated = shard.counts.invalidated;
                     shard.remove(context, first, hash.0);
                     if given.is_some() {
-                        // What another takes the place of does not count as invalidated.
+                        // A replaced entry does not count as invalidated.
                         shard.counts.invalidated = invalidated;
                     }
                 });
@@ -305,7 +309,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         &'a self,
         changes: Vec<Change<'a, V>>,
     ) -> Result<Vec<Weighed<'a, V>>, TooHeavy> {
-        // All are taken care of before the first is shown to the weigher, which may panic.
+        // Wrap every value before calling the weigher, which may panic.
         let take = |Change { hash, key, value }| {
             let given = value.map(|value| Given::new(value, &self.garbage));
             Weighed { hash, key, given }
@@ -317,7 +321,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                 all += u64::from(self.weigh(key, given)?);
             }
         }
-        // What does not fit together would not stay together.
+        // If the values do not fit together, eviction would break up the group.
         match &self.settings.weigher {
             Some((_, max)) if all > *max => {
                 Err(TooHeavy { weight: u32::try_from(all).unwrap_or(u32::MAX), max: *max })
@@ -326,7 +330,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// In ascending order, so that no two groups wait for each other.
+    /// Locks the shards of `hashes` in ascending order, which prevents deadlock between groups.
     fn lock_shards<'a>(
         &'a self,
         hashes: impl Iterator<Item = KeyHash>,
@@ -339,7 +343,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         LockedShards { store: self, guard, shards: shards.collect() }
     }
 
-    /// Makes room for what a group weighs.
+    /// Enforces the weight limit after a group write.
     fn shed_weight_of(&self, hashes: &[u64]) {
         if let Some(&last) = hashes.last() {
             self.shed_weight(self.shard_of(KeyHash(last)));

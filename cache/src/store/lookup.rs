@@ -14,7 +14,7 @@ use crate::horizon::BootTime;
 use crate::raw::{Bucket, NodeRef, SLOTS, Tag};
 use crate::sync::{Guard, pin};
 
-/// Buckets that are looked at under one guard: some hundred entries.
+/// Buckets that a scan visits under one epoch guard: a few hundred entries.
 const STEP_BUCKETS: usize = 64;
 
 impl<V: Send + Sync + 'static> Store<V> {
@@ -58,10 +58,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         let Some((max_nanos, horizon)) = &self.settings.max_staleness else {
             return self.find_any(hash, key, guard);
         };
-        // How old a hit is, is asked as of the call, not of its end: the processor then looks the
-        // entry up while it waits for its clock.
+        // Measure staleness at the start of the call, so that the CPU can overlap the clock read
+        // with the lookup.
         let now = self.clock.nanos();
-        // Asked before the look-up, for which it shall vouch; see `horizon`.
+        // The horizon must be loaded before the lookup that it applies to. See `horizon`.
         let proven = horizon.proven();
         if proven == BootTime::NEVER {
             return None;
@@ -72,8 +72,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         (age <= *max_nanos).then_some(node)
     }
 
-    /// When what is returned now must have been loaded, where staleness is bounded, in nanoseconds since the cache
-    /// was made; 0 if everything is young enough, and `u64::MAX` if nothing is.
+    /// Returns the earliest load time that satisfies the staleness bound, in nanoseconds since the
+    /// cache was created. Returns 0 if every entry qualifies, and `u64::MAX` if none does.
     pub(super) fn oldest_allowed(&self) -> u64 {
         let Some((max_nanos, horizon)) = &self.settings.max_staleness else { return 0 };
         let (now, proven) = (self.clock.nanos(), horizon.proven());
@@ -84,7 +84,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         if self.clock.since_base(proven.as_nanos()) >= oldest { 0 } else { oldest }
     }
 
-    /// Whether an entry is young enough for that.
+    /// Returns `true` if the entry was loaded no earlier than `oldest`, a result of
+    /// [`oldest_allowed`](Self::oldest_allowed).
     pub(super) fn is_young(&self, node: NodeRef<'_, V>, oldest: u64) -> bool {
         oldest == 0 || node.filled().nanos() >= oldest
     }
@@ -100,7 +101,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.use_it(bucket, slot, node)
     }
 
-    /// The entry of a key and its place, dead or alive.
+    /// Returns a key's entry and its position, even if the entry is dead.
     #[inline(always)]
     pub(super) fn find_entry<'g>(
         &'g self,
@@ -130,7 +131,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// The entry that a reader found, unless it is dead.
+    /// Returns the entry and records a hit on it, unless it is dead.
     #[inline]
     fn use_it<'g>(
         &self,
@@ -153,6 +154,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         Some(node)
     }
 
+    /// Extends the expiry of an entry with a time to idle or an adaptive TTL after a hit.
     fn postpone(&self, node: NodeRef<'_, V>, expires: Tick, now: Tick) {
         if !self.policies.move_ends() {
             return;
@@ -164,7 +166,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let later = match self.policies.idle(policy) {
             0 => {
                 let life = expires.0.saturating_sub(node.filled().0).max(1) as f32;
-                // Truncation: a tick.
+                // The cast rounds down by less than a tick.
                 node.filled().0.saturating_add((life * self.policies.growth(policy)) as u32)
             }
             idle => now.0.saturating_add(idle),
@@ -179,10 +181,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.is_over(node) || self.fence.is_dead(node)
     }
 
-    /// Whether an entry's time is up, or that of a lease that it hangs on.
+    /// Returns `true` if the entry, or a lease that it is attached to, has expired.
     pub(super) fn is_over(&self, node: NodeRef<'_, V>) -> bool {
         let expires = node.expires();
-        // What hangs on leases has an expiry, if a late one.
+        // An entry attached to a lease always has an expiry, possibly a distant one.
         expires != Tick::NEVER
             && (self.has_expired(expires) || !self.leases.hold(node, &self.clock))
     }
@@ -199,7 +201,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     pub fn scan(&self, from: usize, mut show: impl FnMut(Entry<'_, V>)) -> Option<usize> {
         let (shard, bucket) = (from / self.stride, from % self.stride);
         let next_shard = (shard + 1) * self.stride;
-        // Where nothing was ever stored, memory is not to be touched.
+        // Skip empty shards, to avoid touching uncommitted memory.
         let is_empty = bucket == 0 && self.is_here() && lock(&self.shards[shard]).is_empty();
         let end = if is_empty { next_shard } else { next_shard.min(from + STEP_BUCKETS) };
         let guard = pin();
@@ -213,8 +215,8 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 }
 
-/// Whether two keys are the same: their words are compared here, for a call would take longer than
-/// the comparison of most keys.
+/// Compares two keys inline, word by word. For most keys, calling `memcmp` would take longer than
+/// the comparison itself.
 #[inline]
 fn same(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {

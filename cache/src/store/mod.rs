@@ -1,9 +1,11 @@
 //! Bounded concurrent hash table for one namespace, with sharded writes and lock-free reads.
 //!
-//! This module has the write path. The read path is in `lookup`.
+//! This module has the single-key write path. The submodules add lock-free reads (`lookup`),
+//! multi-key operations (`group`), soft invalidation (`stale`), pushed values (`push`), warm
+//! restart (`restore`), background maintenance (`sweep`) and deferred drops (`ownership`).
 //!
 //! A writer locks the key's shard once. Application code never runs under that lock, and the
-//! weigher is the only application code that this module calls (see `given`, and `Garbage` in
+//! weigher is the only application code that this module calls (see `ownership`, and `Garbage` in
 //! `raw`). A bucket's fence stamp is written under the same lock as the removal it records, and is
 //! compared under the same lock as the fill it guards.
 
@@ -46,37 +48,40 @@ pub use push::Replacement;
 #[cfg(all(test, not(feature = "interleaved")))]
 pub(crate) use sweep::FREE_EVERY;
 
-/// Shards of a large store: some times the threads that write at once, so that they seldom meet.
+/// Number of shards in a large store. Several times the number of concurrent writers, to keep
+/// contention low.
 const SHARDS_MAX: usize = if INTERLEAVED { 2 } else { 64 };
-/// From this size on a batch is sorted by shard: below it there is next to nothing to group.
+/// Smallest batch that is sorted by shard. In smaller batches, few hashes share a shard.
 const SORTED_BATCH_MIN: usize = if INTERLEAVED { 3 } else { 64 };
-/// Entries a shard has room for at least: hashes spread unevenly, and the smaller the parts, the
-/// more a store evicts before it is full (a few in a hundred at 1,000 entries a shard).
+/// Minimum capacity of a shard. Hashes are not spread perfectly evenly, so smaller shards cause
+/// more evictions before the store is full (a few percent at 1,000 entries per shard).
 const SHARD_ENTRIES_MIN: usize = if INTERLEAVED { 2 } else { 1_024 };
 
-/// The writing sides of a table, one for each part of its buckets.
+/// The writer-side state of a table, with one lock for each range of buckets.
 type Shards<V> = Box<[CachePadded<Mutex<Shard<V>>>]>;
 
 /// The concurrent cache of one namespace, bounded by entry count and optionally by weight.
 pub struct Store<V> {
     fence: Fence,
-    /// What was invalidated for everybody, where that differs: see `stale`.
+    /// A second fence that records only hard invalidations, if the store keeps stale values. See
+    /// `stale`.
     hard: Option<Fence>,
     clock: Clock,
     leases: Leases,
     policies: Policies,
     buckets: Zeroed<Bucket<V>>,
     shards: Shards<V>,
-    /// Buckets of a shard: all, and those that hashes choose.
+    /// Total number of buckets per shard.
     stride: usize,
+    /// Number of primary buckets per shard.
     primary: usize,
     shard_capacity: usize,
     garbage: Garbage<V>,
     stripes: Stripes,
     groups: CachePadded<Groups>,
-    /// What all entries weigh.
+    /// Total weight of all entries.
     weight: CachePadded<AtomicU64>,
-    /// The shard that has to give next when the weight is too high.
+    /// Round-robin cursor that selects the shard to evict from when the store is overweight.
     giver: AtomicU64,
     settings: Settings<V>,
     /// Whether an entry with an expiry was ever stored.
@@ -200,9 +205,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         let shard_of = |hash| self.shard_of(KeyHash(hash));
         sorted.sort_unstable_by_key(|&hash| shard_of(hash));
         for group in sorted.chunk_by(|&a, &b| shard_of(a) == shard_of(b)) {
-            // Asked for before any is removed: the look-ups don't depend on one another, so the
-            // processor waits for the memory of many at once, where one by one it would wait for
-            // each.
+            // Prefetch the whole group first. The lookups are independent, so their cache misses
+            // can overlap.
             group.iter().for_each(|&hash| self.prefetch(KeyHash(hash)));
             self.change(KeyHash(group[0]), |shard, context, _| {
                 for &hash in group {
@@ -265,10 +269,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.invalidate(|fence| fence.invalidate_pattern(pattern));
     }
 
-    /// Has what covers many entries make them dead. `invalidate` returns whether a sweep can wait.
+    /// Applies a bulk invalidation to both fences. `invalidate` returns whether the sweep can wait.
     ///
-    /// First for all who ask for current values: a load that begins between the two steps may have read its
-    /// source too early for the second, and is current all the same.
+    /// The main fence goes first. A load that starts between the two steps predates the hard
+    /// fence's stamp, but its value is still current.
     fn invalidate(&self, invalidate: impl Fn(&Fence) -> bool) {
         let can_wait = invalidate(&self.fence) & self.hard.as_ref().is_none_or(&invalidate);
         if self.is_here() {
@@ -285,7 +289,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.fence.begin(began)
     }
 
-    /// How long ago a load began.
+    /// Returns the time since `ticket` was taken.
     pub(super) fn since(&self, began: Ticket) -> Duration {
         Duration::from_nanos(self.clock.nanos().saturating_sub(began.began))
     }
@@ -310,7 +314,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.fill_unless(ticket, (hash, key), given, (meta, weight), is_overtaken)
     }
 
-    /// `is_overtaken` says whether the key was, under the lock of its shard.
+    /// Stores a value unless it is fenced out. `is_overtaken` is called under the shard's lock, and
+    /// returns whether the key was invalidated.
     fn fill_unless(
         &self,
         ticket: Ticket,
@@ -341,7 +346,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Returns `true` if a new caller may share the result of the load that began with `ticket`:
     /// the key has not been invalidated since, and the result is within the staleness bound.
     pub fn is_current(&self, hash: KeyHash, key: &[u8], ticket: Ticket) -> bool {
-        // The horizon first: it vouches for what is asked afterwards, as for a look-up.
+        // As in a lookup, load the horizon before the check that it applies to.
         let is_fresh = self.settings.max_staleness.as_ref().is_none_or(|(max_nanos, horizon)| {
             let now = self.clock.nanos();
             let proven = self.clock.since_base(horizon.proven().as_nanos());
@@ -362,7 +367,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.len() == 0
     }
 
-    /// All of them; in a fork, those that nobody was changing.
+    /// Locks each shard in turn. In a forked child, skips shards that were locked during the fork.
     fn shards_to_count(&self) -> impl Iterator<Item = MutexGuard<'_, Shard<V>>> {
         let is_here = self.is_here();
         self.shards.iter().filter_map(move |shard| {
@@ -382,7 +387,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Returns `true` if the key's entry was stored with `ticket`, is still valid, and is within
     /// the staleness bound.
     pub fn holds(&self, hash: KeyHash, key: &[u8], ticket: Ticket) -> bool {
-        // Not as a reader, who keeps it from expiring.
+        // Avoid a normal lookup, which would extend the entry's expiry.
         let (oldest, guard) = (self.oldest_allowed(), pin());
         let held = self.find_entry(hash, key, &guard).map(|(.., node)| node);
         held.is_some_and(|node| {
@@ -438,7 +443,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.leases.tag(name, ticket.n0, &self.clock)
     }
 
-    /// The number with which a life of a lease begins.
+    /// Returns the fence number for a new lease grant.
     fn next_life(&self) -> u64 {
         #[cfg(feature = "planted")]
         if self.settings.leases_revive {
@@ -485,7 +490,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         CacheStats { inserts: stats.writes, ..stats }
     }
 
-    /// Now; exactly, if it decides on what is returned.
+    /// Returns the current time in nanoseconds. It is precise only if a staleness bound depends on
+    /// it.
     fn moment(&self) -> u64 {
         let is_exact = self.settings.max_staleness.is_some();
         if is_exact { self.clock.nanos() } else { self.clock.now_for(Tick::NEVER).nanos() }
@@ -500,7 +506,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         weight: u32,
         ticket: Ticket,
     ) -> Fresh<V> {
-        // A reader looks at the leases of what can expire.
+        // Readers check leases only for entries that have an expiry, so a leased entry needs one.
         let hangs = meta.tags.first().is_some_and(|&tag| is_lease(tag));
         let of_key = self.settings.policy_of.as_ref().map(|policy_of| policy_of(key));
         let of_key = of_key.unwrap_or_default();
@@ -511,7 +517,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         Fresh::new(header, meta.tags, key, value)
     }
 
-    /// When an entry that is stored now expires, and the latest that this may move to.
+    /// Returns the expiry of an entry stored now, and the latest time to which hits may extend it.
     fn lifetime(
         &self,
         hash: KeyHash,
@@ -532,17 +538,19 @@ impl<V: Send + Sync + 'static> Store<V> {
         let after = |time: Duration| Tick(ticks(now.saturating_add(time)).min(u32::MAX - 1));
         let jitter = policy.jitter.unwrap_or(self.settings.jitter);
         let ends = |ttl: Duration| {
-            // Any spread will do; 24 bits of it are exact in a float.
+            // Any well-mixed value will do. An `f32` represents 24 bits exactly.
             let mixed = (hash.0 ^ ticket.n0).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
             let part = jitter * (mixed as f32 / (1_u32 << 24) as f32);
             let whole = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
-            // Truncation: a nanosecond. A part is at most the whole, but for rounding.
+            // The cast loses less than a nanosecond. The reduction exceeds the TTL only by
+            // rounding.
             let cut = (whole as f64 * f64::from(part)) as u64;
             after(Duration::from_nanos(whole.saturating_sub(cut)))
         };
         let first = ttl.map_or(Tick::NEVER, ends);
         let grown = policy.ttl_max.or_else(|| self.settings.growth.map(|(_, max)| max));
-        // A time of its own is what it says, and what can idle away ends by that.
+        // The adaptive TTL applies neither to an entry with its own TTL nor to one with a time to
+        // idle.
         let grown = grown.filter(|_| own_ttl.is_none() && ttl.is_some() && idle == 0);
         let until = grown.map_or(first, |max| ends(max).max(first));
         if idle == 0 {
@@ -552,6 +560,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         (idle.min(until), until)
     }
 
+    /// Validates the metadata and returns the value's weight.
     fn check(
         &self,
         key: &[u8],
@@ -572,12 +581,14 @@ impl<V: Send + Sync + 'static> Store<V> {
         Ok(weight)
     }
 
-    /// Evicts until the weight is within its limit; from one shard after another, so that no shard
-    /// has a limit of its own. What was just stored, in the shard `own`, is the last to go.
+    /// Evicts entries until the total weight is within the limit.
+    ///
+    /// Shards are visited round-robin, so there is no per-shard limit. The entry just stored in
+    /// `written_shard` is evicted last.
     fn shed_weight(&self, own: usize) {
         let Some((_, max)) = &self.settings.weigher else { return };
         while self.weight.load(Relaxed) > *max {
-            // Truncation: the remainder is a shard's number.
+            // The remainder is a shard index, so the cast is lossless.
             let giver = (self.giver.fetch_add(1, Relaxed) % self.shards.len() as u64) as usize;
             self.change_shard(giver, |shard, context| {
                 if giver != own || shard.len() > 1 {
@@ -587,7 +598,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// Changes the shard of a hash. Everything that has to be dropped is dropped after unlocking.
+    /// Runs `change` on the locked shard of `hash`, passing the index of its primary bucket.
+    /// Anything that `change` returns is dropped after unlocking.
     #[inline]
     fn change<R>(
         &self,
@@ -627,7 +639,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let before = shard.weight();
         let changed = change(shard, context);
         if context.weighs {
-            // Wraps where it fell; the sum does not.
+            // A decrease wraps around, which gives the correct sum.
             self.weight.fetch_add(shard.weight().wrapping_sub(before), Relaxed);
         }
         changed
@@ -646,10 +658,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         fence::bucket(hash) & (self.shards.len() - 1)
     }
 
-    /// The bucket within the shard.
+    /// Returns the index of the hash's primary bucket within its shard.
     #[inline]
     fn first_of(&self, hash: KeyHash) -> usize {
-        // Truncation: the lower half. Below `primary`, since the product is below it by 2^32.
+        // Multiply-shift range reduction of the lower 32 bits. The product is below `primary *
+        // 2^32`, so the result is below `primary`.
         ((u64::from(hash.0 as u32) * self.primary as u64) >> u32::BITS) as usize
     }
 
@@ -676,7 +689,8 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 }
 
-/// No foreign code runs under the lock, so none can leave a shard half changed.
+/// Locks a shard, ignoring poisoning. No application code runs under the lock, so its panics cannot
+/// leave a shard inconsistent.
 fn lock<V>(shard: &Mutex<Shard<V>>) -> MutexGuard<'_, Shard<V>> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,15 +15,15 @@ use crate::raw::{Bucket, Fresh, Garbage, STORES_LEAVING_MAX, Zeroed};
 use crate::settings::Weigher;
 use crate::sync::{ask_again_for_threads, drop_store_later, quietly, stores_leaving};
 
-/// Entries that whoever drops a cache frees himself, where that runs no code of the application: a
-/// tenth of a millisecond's work. He may be the mesh's loop.
+/// Maximum number of entries that are freed inline when a cache is dropped, if that runs no
+/// application code. Takes about 0.1 ms, which matters because the caller may be the event loop.
 const RETIRED_AT_ONCE_MAX: usize = 1 << 10;
 
-/// A value on its way into a cache. If it is not stored, its `Drop` runs on the thread for that.
+/// A value that is being inserted. If it is not stored, it is dropped on the drop thread.
 #[must_use = "the value has not been stored yet"]
 pub(super) struct Given<'a, V: Send + Sync + 'static> {
     value: Option<V>,
-    /// What it weighs, once that is known.
+    /// The value's weight, or 0 until it has been weighed.
     pub(super) weight: u32,
     garbage: &'a Garbage<V>,
 }
@@ -33,14 +33,13 @@ impl<'a, V: Send + Sync + 'static> Given<'a, V> {
         Self { value: Some(value), weight: 0, garbage }
     }
 
-    /// The value, to be looked at.
     pub(super) fn value(&self) -> &V {
-        self.value.as_ref().expect("invariant: it is there until it is taken")
+        self.value.as_ref().expect("invariant: value is present until taken")
     }
 
-    /// The value, for who sees to it from now on.
+    /// Returns the value. The caller becomes responsible for dropping it safely.
     pub(super) fn take(mut self) -> V {
-        self.value.take().expect("invariant: it is there until it is taken")
+        self.value.take().expect("invariant: value is present until taken")
     }
 }
 
@@ -64,12 +63,12 @@ pub struct Held<V: Send + Sync + 'static> {
 impl<V: Send + Sync + 'static> Held<V> {
     /// Returns a reference to the value.
     pub fn value(&self) -> &V {
-        self.value.as_ref().expect("invariant: it is there until it is taken")
+        self.value.as_ref().expect("invariant: value is present until taken")
     }
 
     /// Returns the value, transferring ownership to the caller.
     pub fn into_value(mut self) -> V {
-        self.value.take().expect("invariant: it is there until it is taken")
+        self.value.take().expect("invariant: value is present until taken")
     }
 }
 
@@ -97,7 +96,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         Held { value: Some(value), garbage: self.garbage.clone() }
     }
 
-    /// Sees to a node that was overtaken on its way in.
+    /// Discards a node that was overtaken before it could be stored, and returns the error to
+    /// report.
     pub(super) fn overtook(&self, node: Fresh<V>, weight: u32) -> NotStored {
         self.garbage.discard(node, 1, weight.into());
         NotStored::Overtaken
@@ -107,12 +107,13 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// when dropping the store, which may happen on any thread.
     pub fn retire(&mut self) {
         if self.garbage.tells() {
-            // What went before is told of.
+            // Notify the listener of earlier removals.
             self.free();
         }
         let weigher = self.settings.weigher.take();
         let is_plain = !self.settings.is_foreign && weigher.is_none();
-        // Where another cache's values hold that thread up, memory does not wait for them without end.
+        // Free inline if another cache's destructors are blocking the drop thread, so that memory
+        // is not held indefinitely.
         if is_plain && (self.len() <= RETIRED_AT_ONCE_MAX || stores_leaving() > STORES_LEAVING_MAX)
         {
             return;
@@ -122,7 +123,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 }
 
-/// What a dropped store held of the application.
+/// The parts of a dropped store that may own application values.
 struct Contents<V> {
     buckets: Zeroed<Bucket<V>>,
     shards: Shards<V>,
@@ -141,11 +142,11 @@ impl<V> Drop for Store<V> {
     }
 }
 
-/// Frees what is in the table of a store that is dropped.
+/// Frees all entries of a store that is being dropped.
 fn free_entries<V>(buckets: &mut [Bucket<V>], shards: &Shards<V>) {
     let stride = buckets.len() / shards.len().max(1);
     for (number, shard) in shards.iter().enumerate() {
-        // Where nothing is, nothing is looked at: that would take memory.
+        // Skip empty shards, because touching their buckets would commit memory.
         if !lock(shard).is_empty() {
             buckets[number * stride..][..stride].iter_mut().for_each(Bucket::free);
         }

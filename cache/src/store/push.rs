@@ -40,7 +40,8 @@ impl<V: Send + Sync + 'static> Store<V> {
             return None;
         };
         self.change(hash, |shard, context, first| {
-            // What came before covers the entry or does not; what comes after is compared with the ticket.
+            // Earlier bulk invalidations are checked against the entry here. Later ones are checked
+            // against the ticket in `push`.
             let others = self.fence.hold_off();
             let mark = self.fence.advance();
             self.fence.stamp(hash, mark);
@@ -54,7 +55,8 @@ impl<V: Send + Sync + 'static> Store<V> {
             if compared == Some(Greater) {
                 return None;
             }
-            // A tag may have been invalidated before the new value came, and that may have it too.
+            // The new value might have the same tags, and one of them may be invalidated before it
+            // arrives.
             let older = held.filter(|node| compared == Some(Less) && node.tags().is_empty());
             let replacement = older.map(|node| Replacement {
                 ticket: Ticket { n0: mark.0, began: 0 },
@@ -86,7 +88,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let header = Header { hash: hash.0, born, filled, expires, until, weight, policy };
         let node = Fresh::new(header, &[], key, given.take());
         let (stored, _freed) = self.change(hash, |shard, context, first| {
-            // One that was loaded or written meanwhile is as new at least.
+            // A value that was loaded or written in the meantime is at least as new.
             let held = shard.held(context, first, hash.0, key);
             if held.is_some_and(|held| !self.is_dead(held))
                 || self.fence.overtaken(hash, ticket)

@@ -1,8 +1,8 @@
 //! Warm restart: restores a previous process's entries after the missed invalidations are applied.
 //!
-//! The fence treats restored entries as loads that began when the store was created. Its per-bucket
-//! stamps would reject too many of them after so long, so the store also records exact key hashes
-//! until the restore ends.
+//! The fence treats restored entries as loads that began when the store was created. Over that much
+//! time, its per-bucket stamps would reject too many of them, so the store also records exact key
+//! hashes until the restore ends.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::error::NotStored;
 use crate::fence::Ticket;
 use crate::sync::pin;
 
-/// For how long they are, if nobody restores anything.
+/// How long changed keys are recorded if the restore is never ended.
 pub(super) const NOTED_FOR: Duration = Duration::from_secs(300);
 
 impl<V: Send + Sync + 'static> Store<V> {
@@ -35,7 +35,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         meta: EntryMeta<'_>,
     ) -> Result<(), NotStored> {
         let mut given = Given::new(value, &self.garbage);
-        // This is no use of it: what idles away does so all the same.
+        // This lookup is not an access, so it must not reset the time to idle.
         let guard = pin();
         let found = self.find_entry(hash, key, &guard);
         if found.is_some_and(|(_, _, node)| !self.is_dead(node)) {

@@ -23,7 +23,7 @@ use crate::raw::NodeRef;
 use crate::removal::RemovalCause;
 use crate::sync::{Guard, pin};
 
-/// What a sweep that began will have seen, of all invalidations and of the hard ones.
+/// The start of a sweep, on the main fence and on the hard fence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Swept {
     all: fence::Swept,
@@ -88,7 +88,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.want_sweep(true);
     }
 
-    /// In a fork nothing is told apart any more.
+    /// Returns `true` if soft invalidations keep values. In a forked child they are always hard.
     fn softens(&self) -> bool {
         self.hard.is_some() && self.is_here()
     }
@@ -143,7 +143,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             return Some(read(Entry::new(node, &self.clock), false));
         }
         let node = self.find_stale(hash, key, guard)?;
-        // Somebody may have stored a new value in between.
+        // Another thread may have stored a fresh value since the first lookup.
         Some(read(Entry::new(node, &self.clock), self.is_dead(node)))
     }
 
@@ -158,7 +158,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
         let (bucket, slot, node) = self.find_entry(hash, key, guard)?;
         self.is_shown(node).then(|| {
-            // Else it would be the first to go, while nothing can take its place.
+            // Count a hit, or the entry would be evicted first even though it has no replacement
+            // yet.
             bucket.found(slot);
             node
         })
@@ -168,7 +169,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.hard.is_some() || self.policies.have_grace()
     }
 
-    /// Whether an entry may be shown, if only with a mark.
+    /// Returns `true` if the entry may be served, at least as a stale value.
     fn is_shown(&self, node: NodeRef<'_, V>) -> bool {
         let expires = node.expires();
         let mut ends = if expires == Tick::STALE { node.filled() } else { expires };
@@ -176,12 +177,13 @@ impl<V: Send + Sync + 'static> Store<V> {
             let grace = self.policies.grace(node.policy());
             ends = Tick(ends.0.saturating_add(grace).min(u32::MAX - 1));
         }
-        // Where soft is hard there is one fence for both.
+        // Without a separate hard fence, every invalidation is hard.
         let hard = self.hard.as_ref().unwrap_or(&self.fence);
         !self.has_expired(ends) && self.leases.hold(node, &self.clock) && !hard.is_dead(node)
     }
 
-    /// Whether a sweep takes an entry out. One that is dead and stays gets its mark.
+    /// Returns `true` if the sweep should remove the entry. An invalidated entry that may still be
+    /// served is marked as stale instead.
     pub(super) fn is_to_go(&self, node: NodeRef<'_, V>) -> bool {
         if !self.is_dead(node) {
             return false;
@@ -193,19 +195,19 @@ impl<V: Send + Sync + 'static> Store<V> {
         !stays
     }
 
-    /// Why a sweep takes out an entry that is dead.
+    /// Returns the removal cause of a dead entry.
     pub(super) fn cause(&self, node: NodeRef<'_, V>) -> RemovalCause {
         let is_over = node.expires() != Tick::STALE && self.is_over(node);
         if is_over { RemovalCause::Expired } else { RemovalCause::Invalidated }
     }
 
-    /// See [`Fence::sweep_begins`].
+    /// See [`Fence::begin_sweep`].
     pub(super) fn sweep_begins(&self) -> Swept {
         let hard = self.hard.as_ref().map(Fence::sweep_begins);
         Swept { all: self.fence.sweep_begins(), hard }
     }
 
-    /// See [`Fence::sweep_ended`].
+    /// See [`Fence::end_sweep`].
     pub(super) fn sweep_ended(&self, swept: Swept) {
         self.fence.sweep_ended(swept.all);
         if let (Some(hard), Some(swept)) = (&self.hard, swept.hard) {

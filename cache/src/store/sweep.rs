@@ -15,68 +15,70 @@ use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Release};
 use crate::sync::{MutexGuard, PoisonError, pin};
 
-/// Buckets that are swept under one lock: some hundred entries, some ten microseconds.
+/// Buckets swept per lock acquisition: a few hundred entries, or tens of microseconds.
 const STEP_BUCKETS: usize = 64;
-/// Steps of one call, about a millisecond.
+/// Steps per call, which take about a millisecond in total.
 const STEPS_PER_CALL: usize = 64;
-/// How long a store rests between two sweeps, while its entries can expire. While something is made
-/// dead all the time it rests for as long as the last one took, and no longer than this.
+/// Interval between sweeps while entries can expire. Under continuous invalidation, the pause after
+/// a sweep equals that sweep's duration, capped at this value.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
-/// When a sweep is asked for again that was wanted before: whoever was to do it may be gone.
+/// Delay before the driver is woken again for a sweep that was already requested, in case its
+/// thread has exited.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// How often what was removed is freed while nobody writes.
+/// Interval at which removed entries are freed when there are no writes.
 pub(crate) const FREE_EVERY: Duration = Duration::from_secs(1);
-/// How often it is asked whether readers from before a sweep's end are gone.
+/// Interval for checking whether the readers that were pinned at the end of a sweep have unpinned.
 const SETTLE_EVERY: Duration = Duration::from_millis(16);
-/// A guard that nobody else holds lets go of what waits after this many turns.
+/// Number of collections after which deferred work runs, if no other guard is held.
 const EPOCHS: usize = 2;
 
-/// How far a sweep has come.
+/// The sweep state of one store. Times of type `u64` are nanoseconds since the store was created.
 #[derive(Default)]
 pub(super) struct Sweep {
-    /// Somebody has made something dead, and asked for a sweep then, in nanoseconds since the store
-    /// was made.
+    /// When an invalidation requested a sweep, if one is outstanding.
     wanted: Option<u64>,
-    /// Until when a sweep that is wanted has to wait, in the same.
+    /// The earliest time at which a requested sweep may start.
     rests_until: u64,
     under_way: Option<UnderWay>,
-    /// The last one that ended, until nobody reads what it removed, and the fence may know.
+    /// The last finished sweep, until no reader can hold an entry that it removed and the fence has
+    /// been notified.
     ended: Option<Ended>,
-    /// When the last one ended, or none was needed.
+    /// When the last sweep finished, or when the first check found none to be needed.
     rested: Option<Tick>,
 }
 
 #[derive(Clone, Copy)]
 struct UnderWay {
     began: Swept,
-    /// In nanoseconds since the store was made.
+    /// Start time, in nanoseconds since the store was created.
     since: u64,
     shard: usize,
     bucket: usize,
 }
 
-/// What there is to do after a sweep.
+/// The work that remains after a sweep.
 enum Settled {
-    /// Nothing.
+    /// No work remains.
     All,
-    /// Another one, after a rest.
+    /// Another sweep is due after this delay.
     Wanted(Duration),
-    /// To wait for readers that may have found what it removed.
+    /// Readers may still hold entries that the sweep removed.
     Read,
 }
 
+/// A finished sweep that is waiting for readers to unpin.
 struct Ended {
     began: Swept,
     unread: Arc<AtomicBool>,
 }
 
 impl Ended {
-    /// All that is to be removed is out of its slots.
+    /// Starts waiting for readers. All swept entries must already be unlinked.
     fn now(began: Swept) -> Self {
         let unread = Arc::new(AtomicBool::new(false));
         let told = Arc::clone(&unread);
         let guard = pin();
-        // Release, with the Acquire of whoever asks.
+        // Pairs with the Acquire load in `complete_sweep`.
         guard.defer(move || told.store(true, Release));
         Self { began, unread }
     }
@@ -102,7 +104,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// Tells the fence of a sweep that ended.
+    /// Notifies the fence of a finished sweep once its readers have unpinned.
     fn settle_sweep(&self) -> Settled {
         let mut sweep = self.sweep();
         let ended = sweep.ended.take_if(|ended| ended.unread.load(Acquire));
@@ -135,8 +137,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// Something was made dead. If there is no room to remember many more, the rest after the last
-    /// sweep is over.
+    /// Requests a sweep after a bulk invalidation. If `can_wait` is `false` because the pending set
+    /// is filling up, the pause after the previous sweep ends early.
     pub(super) fn want_sweep(&self, can_wait: bool) {
         let now = self.clock.nanos();
         let mut sweep = self.sweep();
@@ -155,14 +157,14 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// Returns whether there is more to do at once.
+    /// Runs a bounded part of a sweep, if one is due. Returns `true` if more work remains.
     fn sweep_some(&self) -> bool {
         let Some(mut at) = self.sweep_due() else { return false };
         for _ in 0..STEPS_PER_CALL {
             if at.shard == self.shard_count() {
                 let ended = Ended::now(at.began);
                 let mut sweep = self.sweep();
-                // Where two sweep at once, the one that has seen more is told of.
+                // If two sweeps overlap, report the one that started later, which covers more.
                 if sweep.ended.as_ref().is_none_or(|other| other.began <= at.began) {
                     sweep.ended = Some(ended);
                 }
@@ -194,8 +196,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         true
     }
 
-    /// The sweep that is under way, or that has to begin. It is worked on without the lock, since
-    /// what is removed runs foreign code as it is dropped.
+    /// Takes the sweep in progress, or starts one if it is due. The caller proceeds without the
+    /// lock, because dropping removed entries can run application code.
     fn sweep_due(&self) -> Option<UnderWay> {
         let since = self.clock.nanos();
         let now = Tick::at(since);
@@ -206,7 +208,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         let rested = *sweep.rested.get_or_insert(now);
         let rest = Duration::from_nanos(now.nanos().saturating_sub(rested.nanos()));
         let due = self.is_mortal() && rest >= SWEEP_EVERY;
-        // The last one is settled first. Else, while more is invalidated all the time, none ever is.
+        // Complete the previous sweep first. Otherwise, under continuous invalidation, none would
+        // ever complete.
         let is_wanted = sweep.wanted.is_some() && since >= sweep.rests_until;
         if sweep.ended.is_some() || !(is_wanted || due) {
             return None;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::executor::{DROPS, contain};
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
-/// Whole stores that wait.
+/// Number of stores waiting to be dropped.
 static STORES: AtomicUsize = AtomicUsize::new(0);
 
 /// The health of the drop thread.
@@ -43,7 +43,7 @@ pub fn stores_leaving() -> usize {
     STORES.load(Relaxed)
 }
 
-/// In the child of a fork: those were the parent's.
+/// Resets the count in a forked child, because the queued stores belong to the parent.
 pub(super) fn forget_stores() {
     STORES.store(0, Relaxed);
 }

@@ -25,52 +25,54 @@ use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicU32, AtomicU64};
 use crate::sync::{Mutex, MutexGuard, PoisonError, fence_all, fence_own};
 
-/// What is called when nobody can be reading any more.
+/// A closure that runs once no earlier reader remains.
 type Deferred = Box<dyn FnOnce() + Send>;
 
-/// Closures that wait before somebody collects without being asked. What waits is bounded by what
-/// comes meanwhile: readers hold up a collection for no longer than they read.
+/// Number of deferred closures that triggers a collection. The backlog is bounded by what arrives
+/// in the meantime, because readers delay a collection only for the duration of a read.
 const COLLECT_EVERY: usize = 32;
-/// Whoever is in no epoch.
+/// The epoch of a thread that is not pinned.
 const OUTSIDE: u64 = 0;
 const FIRST: u64 = 1;
 
-/// Readers, and what waits for them to go.
+/// The global epoch, the registered readers and the work deferred until they unpin.
 pub(super) struct Collector {
-    /// Readers read it, and it changes once in many removals.
+    /// Read on every pin, and written only once in many removals.
     epoch: CachePadded<AtomicU64>,
     waiting: Mutex<Vec<Deferred>>,
     collection: Mutex<Collection>,
     slots: Mutex<Slots>,
 }
 
-/// What was found waiting, with the epoch of that moment, oldest first. Held while collecting.
+/// State that is locked for the duration of a collection.
 #[derive(Default)]
 struct Collection {
+    /// Batches of deferred work with the epoch in which they were collected, oldest first.
     found: VecDeque<(u64, Vec<Deferred>)>,
 }
 
-/// All slots there ever were: as many as there were threads at once. Their memory stays.
+/// All slots ever allocated, as many as the peak number of threads. Slots are reused and never
+/// freed.
 #[derive(Default)]
 struct Slots {
     all: Vec<&'static Slot>,
     free: Vec<&'static Slot>,
 }
 
-/// A collector that nobody can change while this is held, though readers come and go.
+/// A guard that holds all of a collector's locks. Readers can still pin and unpin.
 pub(super) struct Stopped {
     _collection: MutexGuard<'static, Collection>,
     _waiting: MutexGuard<'static, Vec<Deferred>>,
     slots: MutexGuard<'static, Slots>,
 }
 
-/// Where one thread announces itself.
+/// The per-thread state in which a reader announces its epoch.
 pub(super) struct Slot {
-    /// The epoch it is in, or [`OUTSIDE`].
+    /// The epoch in which the thread is pinned, or [`UNPINNED`].
     epoch: AtomicU64,
-    /// Guards it holds; nobody else's business.
+    /// Number of guards that the thread holds. Accessed only by that thread.
     depth: AtomicU32,
-    /// Its place among all slots: threads that live at the same time have different ones.
+    /// The slot's index, which is unique among running threads.
     number: usize,
     collector: &'static Collector,
 }
@@ -78,7 +80,7 @@ pub(super) struct Slot {
 /// An epoch guard. Memory that was reachable since it was created is not freed until it is dropped.
 pub struct Guard {
     slot: &'static Slot,
-    /// Stays with its thread: its slot counts without agreeing with others.
+    /// Makes the guard `!Send`, because the slot's depth is updated without synchronisation.
     stays: PhantomData<*const ()>,
 }
 
@@ -92,7 +94,8 @@ impl Collector {
         }
     }
 
-    /// A slot for the calling thread, to be given back by [`release`](Self::release).
+    /// Returns a slot for the calling thread, which must later pass it to
+    /// [`release`](Self::release).
     pub(super) fn register(&'static self) -> &'static Slot {
         let mut slots = lock(&self.slots);
         if let Some(slot) = slots.free.pop() {
@@ -108,14 +111,14 @@ impl Collector {
         slot
     }
 
-    /// Takes back the slot of a thread that is ending and holds no guard.
+    /// Makes the slot of an exiting thread available for reuse. The thread must hold no guard.
     pub(super) fn release(&self, slot: &'static Slot) {
         lock(&self.slots).free.push(slot);
     }
 
-    /// Waits for who is at it, and keeps everybody else from it.
+    /// Acquires all of the collector's locks, waiting for any collection in progress.
     pub(super) fn stop(&'static self) -> Stopped {
-        // The order in which `collect` takes them.
+        // Lock in the same order as `collect`.
         Stopped {
             _collection: lock(&self.collection),
             _waiting: lock(&self.waiting),
@@ -133,8 +136,8 @@ impl Collector {
         }
     }
 
-    /// Moves the epoch on if it can be, and calls what has waited for long enough. Does nothing
-    /// while another thread is at it.
+    /// Advances the epoch if possible, and runs the deferred work that is two epochs old. Does
+    /// nothing if another thread is collecting.
     pub(super) fn collect(&self) {
         let Ok(mut collection) = self.collection.try_lock() else { return };
         let waiting = mem::take(&mut *lock(&self.waiting));
@@ -142,7 +145,8 @@ impl Collector {
             lock(&self.waiting).extend(waiting);
             return;
         }
-        // Relaxed, as below: only changed under this lock, and readers don't rely on what they see.
+        // Relaxed, here and in the store below: the epoch changes only under this lock, and readers
+        // do not depend on seeing its latest value.
         let mut epoch = self.epoch.load(Relaxed);
         if !waiting.is_empty() {
             collection.found.push_back((epoch, waiting));
@@ -157,15 +161,17 @@ impl Collector {
         due.into_iter().flat_map(|(_, batch)| batch).for_each(|run| run());
     }
 
-    /// Whether nothing waits. Not while another thread is collecting.
+    /// Returns `true` if no deferred work remains. Returns `false` while another thread is
+    /// collecting.
     pub(super) fn is_empty(&self) -> bool {
         let Ok(collection) = self.collection.try_lock() else { return false };
         collection.found.is_empty() && lock(&self.waiting).is_empty()
     }
 
-    /// Whether every reader is in this epoch.
+    /// Returns `true` if every pinned reader is in `epoch`.
     fn all_are_in(&self, epoch: u64) -> bool {
-        // Acquire: what a reader did before it left happened before anything is given back.
+        // Pairs with the Release store in `Guard::drop`, so a reader's accesses happen before any
+        // memory is freed.
         let is_in =
             |slot: &&Slot| matches!(slot.epoch.load(Acquire), at if at == OUTSIDE || at == epoch);
         lock(&self.slots).all.iter().all(is_in)
@@ -173,7 +179,8 @@ impl Collector {
 }
 
 impl Stopped {
-    /// All threads are gone but one: whatever the others were reading, they no longer do.
+    /// Unpins every slot except `survivor`. Used in a forked child, where the other threads do not
+    /// exist.
     pub(super) fn forget_all_but(&self, one: Option<&'static Slot>) {
         for slot in &self.slots.all {
             if !one.is_some_and(|one| std::ptr::eq(one, *slot)) {
@@ -184,15 +191,15 @@ impl Stopped {
 }
 
 impl Slot {
-    /// The calling thread, whose slot this is, begins to read.
+    /// Pins the calling thread, which must own this slot.
     #[inline]
     pub(super) fn pin(&'static self) -> Guard {
-        // Relaxed: only this thread's.
+        // Relaxed: only this thread accesses `depth`.
         let depth = self.depth.load(Relaxed);
         self.depth.store(depth + 1, Relaxed);
         if depth == 0 {
-            // Relaxed: what orders them is the fence. An epoch that has just passed does no harm: it
-            // holds the next one up until this reader is gone.
+            // Relaxed: the fence provides the ordering. Announcing an outdated epoch is harmless,
+            // because it only blocks the next advance until this reader unpins.
             self.epoch.store(self.collector.epoch.load(Relaxed), Relaxed);
             fence_own();
         }
@@ -224,7 +231,7 @@ impl Drop for Guard {
         let depth = self.slot.depth.load(Relaxed) - 1;
         self.slot.depth.store(depth, Relaxed);
         if depth == 0 {
-            // Release, with `all_are_in`.
+            // Pairs with the Acquire load in `all_readers_in`.
             self.slot.epoch.store(OUTSIDE, Release);
         }
     }

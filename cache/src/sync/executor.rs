@@ -20,10 +20,9 @@ use crossbeam::queue::SegQueue;
 use super::process::forks;
 use super::worker::{Running, Worker};
 
-/// Something to run.
 type Piece = Box<dyn FnOnce() + Send>;
 
-/// Drops values.
+/// The thread that runs the destructors of values.
 pub(super) static DROPS: ForeignThread = ForeignThread::new("weft-drops");
 /// The thread that decodes values received from other peers.
 pub static DECODES: ForeignThread = ForeignThread::new("weft-decodes");
@@ -33,18 +32,19 @@ pub static LOG: ForeignThread = ForeignThread::new("weft-tracing");
 /// A process-wide thread that runs queued jobs one at a time.
 pub struct ForeignThread {
     name: &'static str,
-    /// One for each fork between the first process and this one: what the parent left is the parent's
-    /// to run, and its queue may have been copied half changed. Deeper forks share the last.
+    /// One queue per fork depth. A child does not use its parent's queue, because those jobs are
+    /// the parent's to run and the queue may have been copied mid-update. Deeper forks share the
+    /// last queue.
     pieces: [SegQueue<Piece>; 8],
     worker: Worker,
-    /// Whether the thread has to be woken. So it has while there is none.
+    /// Whether the thread needs to be woken. Also `true` while there is no thread.
     asleep: AtomicBool,
     refused: AtomicBool,
-    /// Since when it has been running the same piece.
+    /// When the current job started.
     busy: Mutex<Option<Instant>>,
 }
 
-/// What is not to be half done as a process forks.
+/// The locks of a [`ForeignThread`] that are held across a fork.
 pub(super) struct ForeignHeld {
     busy: MutexGuard<'static, Option<Instant>>,
     asleep: &'static AtomicBool,
@@ -66,7 +66,7 @@ impl ForeignThread {
     /// Queues a job without waiting for it. The first call also starts the thread.
     pub fn leave(&'static self, piece: impl FnOnce() + Send + 'static) {
         self.pieces().push(Box::new(piece));
-        fence(SeqCst); // partner: the one in `work`
+        fence(SeqCst); // pairs with the fence in `work`
         self.wake();
     }
 
@@ -85,7 +85,7 @@ impl ForeignThread {
         self.refused.load(Relaxed)
     }
 
-    /// To be called by who is about to fork, who keeps the result meanwhile.
+    /// Acquires the thread's locks. The caller must hold the result while it forks.
     pub(super) fn hold(&'static self) -> ForeignHeld {
         let _worker = self.worker.hold();
         ForeignHeld { busy: self.lock_busy(), asleep: &self.asleep, _worker }
@@ -96,7 +96,7 @@ impl ForeignThread {
             let refused = self.worker.wake(self.name, || self.work()).is_err();
             self.refused.store(refused, Relaxed);
             if refused {
-                self.asleep.store(true, Relaxed); // the next one asks again
+                self.asleep.store(true, Relaxed); // retry on the next job
             }
         }
     }
@@ -105,12 +105,13 @@ impl ForeignThread {
         loop {
             while let Some(piece) = self.pieces().pop() {
                 *self.lock_busy() = Some(Instant::now());
-                // Where panics are counted, they were caught before.
+                // Jobs whose panics are counted catch them themselves.
                 let _ = contain(piece);
             }
             *self.lock_busy() = None;
-            // Announced before the queue is looked at once more, as a piece is pushed before whoever
-            // leaves it looks for the announcement: one of the two sees the other.
+            // Set the flag and then recheck the queue, whereas `leave` pushes a job and then checks
+            // the flag. The two SeqCst fences guarantee that at least one side sees the other's
+            // write.
             self.asleep.store(true, Relaxed);
             fence(SeqCst);
             if self.pieces().is_empty() {
@@ -130,8 +131,8 @@ impl ForeignThread {
 }
 
 impl ForeignHeld {
-    /// To be called in the child of a fork, which has no such thread: the next one to leave something
-    /// starts one.
+    /// Resets the state in a forked child, where the thread does not exist. The next job starts a
+    /// new one.
     pub(super) fn forked(mut self) {
         *self.busy = None;
         self.asleep.store(true, Relaxed);
@@ -157,7 +158,7 @@ pub struct Panicked;
 /// Returns `Panicked` if `run` panicked.
 pub fn contain(run: impl FnOnce()) -> Result<(), Panicked> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
-        // What it panicked with is the application's too.
+        // The panic payload is an application value too, so dropping it may panic.
         catch_unwind(AssertUnwindSafe(|| drop(panic))).unwrap_or_else(mem::forget);
         Panicked
     })

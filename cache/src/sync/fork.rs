@@ -1,4 +1,4 @@
-//! Fork detection and `pthread_atfork` handlers.
+//! `pthread_atfork` handlers that keep the process-wide state usable in a forked child.
 //!
 //! A forked child has only the thread that forked. A lock that another thread held stays locked,
 //! and the data it protects may be half updated. In the child, objects created before the fork
@@ -15,7 +15,7 @@ use super::executor::{DECODES, DROPS, ForeignHeld, LOG};
 use super::process::count_fork;
 use super::{COLLECTOR, FENCES, Fences, MutexGuard, PoisonError, own_slot};
 
-/// What nobody else changes while a process forks.
+/// The process-wide locks that are held across a fork.
 struct Held {
     collector: Stopped,
     threads: [ForeignHeld; 3],
@@ -28,11 +28,11 @@ std::thread_local! {
 
 /// Fork handler to run before forking. Takes the process-wide locks.
 pub extern "C" fn before_fork() {
-    // The collector fences while it collects, so it comes first.
+    // A collection takes the `FENCES` lock while it holds the collector's, so use the same order.
     let collector = COLLECTOR.stop();
     let _fences = FENCES.lock().unwrap_or_else(PoisonError::into_inner);
     let threads = [&DROPS, &DECODES, &LOG].map(|thread| thread.hold());
-    // Without a place to keep them, in a thread that is ending, they are let go.
+    // If the thread is exiting and its thread-local is gone, the locks are released again.
     let _ = HELD.try_with(|held| held.set(Some(Held { collector, threads, _fences })));
 }
 

@@ -1,9 +1,10 @@
 //! Synchronisation primitives and background threads used by the cache.
 //!
 //! The cache imports its primitives only from here, so tests can substitute ones whose
-//! interleavings they control (`cache/interleaved/tests`, and `cache/tests/orders` for the epoch). The
-//! submodules provide epoch-based reclamation (`epoch`), threads for application code (`executor`,
-//! `drops`, `worker`), panic-safe wakers (`wakers`) and fork handling (`fork`).
+//! interleavings they control (`cache/interleaved/tests`, and `cache/tests/orders.rs` for the
+//! epoch). The submodules provide epoch-based reclamation (`epoch`), threads for application code
+//! (`executor`, `drops`, `worker`), panic-safe wakers (`wakers`) and fork handling (`fork`,
+//! `process`).
 
 mod drops;
 mod epoch;
@@ -38,13 +39,14 @@ pub use worker::Worker;
 /// zeroed memory, and it needs small tables.
 pub const INTERLEAVED: bool = false;
 
-/// One for all caches of the process.
+/// The collector shared by all caches in the process.
 static COLLECTOR: LazyLock<Collector> = LazyLock::new(Collector::new);
 
 thread_local! {
     /// This thread's slot, once it has one.
     static SLOT: Cell<Option<&'static Slot>> = const { Cell::new(None) };
-    /// Gives it back as the thread ends. Apart from the slot, which is asked for at each read.
+    /// Releases the slot when the thread exits. Separate from `SLOT`, which is accessed on every
+    /// read.
     static LEASE: Lease = const { Lease };
 }
 
@@ -67,8 +69,10 @@ pub fn pin() -> Guard {
     }
 }
 
-/// A thread that reads for the first time in the destructors that end it never gives its slot back,
-/// which costs some hundred bytes.
+/// Registers the calling thread and pins it.
+///
+/// A thread that first reads from a thread-local destructor never releases its slot, which leaks a
+/// few hundred bytes.
 #[cold]
 fn pin_first() -> Guard {
     drop(prepare_fences());
@@ -78,59 +82,62 @@ fn pin_first() -> Guard {
     slot.pin()
 }
 
-/// The slot of this thread, if it has one.
+/// Returns this thread's slot, if it has one.
 fn own_slot() -> Option<&'static Slot> {
     SLOT.get()
 }
 
 /// Frees retired memory that no reader can access. Returns `true` if nothing is left to free.
 pub fn collect_rest() -> bool {
-    // What is found waiting is given back two epochs later.
+    // Deferred work runs two epochs after it is collected.
     (0..2).for_each(|_| COLLECTOR.collect());
     COLLECTOR.is_empty()
 }
 
-/// Who sees to it that a collector knows of all who may be reading.
+/// Which side issues the fence that makes a reader's announcement visible to the collector.
 #[derive(Clone, Copy)]
 enum Fences {
-    /// The system was not asked yet. Readers fence.
+    /// Support for `membarrier` has not been probed yet. Readers issue fences.
     Unknown,
-    /// The collector, by a fence on all threads.
+    /// The collector issues a process-wide barrier.
     Collector,
-    /// Readers, each for himself; since then, if they did not before.
+    /// Each reader issues its own fence. `since` is the time of the switch from `Collector`, if
+    /// there was one.
     Readers { since: Option<Instant> },
 }
 
 static FENCES: Mutex<Fences> = Mutex::new(Fences::Unknown);
-/// Whether readers can do without. They ask each time.
+/// Whether readers may omit their fence. Checked on every pin.
 static UNFENCED: atomic::AtomicBool = atomic::AtomicBool::new(false);
-/// The system no longer fences, and nobody was told yet.
+/// Whether `membarrier` has started failing and this has not been reported yet.
 static FENCES_LOST: atomic::AtomicBool = atomic::AtomicBool::new(false);
-/// How long a collector waits when readers have to fence from now on. A reader that still goes
-/// without has announced itself before it asked whether it may, and what a processor writes the others see
-/// within microseconds, also if the thread is stopped right there.
+/// How long collections are suspended after readers switch to issuing their own fences.
+///
+/// A reader that still omits its fence announced its epoch before it checked the flag. That store
+/// becomes visible to other CPUs within microseconds, even if the thread is preempted right after
+/// it.
 const FENCES_CHANGE: Duration = Duration::from_secs(1);
 
-/// Between what a reader announces and what it reads.
+/// Orders a reader's epoch announcement before its reads of the table.
 #[inline]
 fn fence_own() {
-    // Where the other side does the work, the compiler has to keep the order. It also keeps the
-    // announcement before the question: see `FENCES_CHANGE`.
+    // Even if the collector issues the barrier, the compiler must preserve the order. This also
+    // keeps the announcement before the check of `UNFENCED`. See `FENCE_SWITCH_DELAY`.
     atomic::compiler_fence(SeqCst);
     if !UNFENCED.load(Relaxed) {
         atomic::fence(SeqCst);
     }
 }
 
-/// Fences all threads of the process, or its own where the others do so themselves. Returns whether
-/// it was done.
+/// Issues a barrier on all threads of the process, or only on this thread if readers issue their
+/// own. Returns `false` if the collection must not proceed.
 fn fence_all() -> bool {
     let mut fences = prepare_fences();
     atomic::fence(SeqCst);
     match *fences {
         Fences::Collector if system::fence_all() => true,
         Fences::Collector => {
-            // A filter of system calls has come meanwhile.
+            // A system call filter was installed after the probe.
             UNFENCED.store(false, SeqCst);
             FENCES_LOST.store(true, Relaxed);
             *fences = Fences::Readers { since: Some(Instant::now()) };
@@ -161,12 +168,12 @@ pub fn fences_lost() -> bool {
 mod system {
     use rustix::thread::{MembarrierCommand, membarrier};
 
-    /// Whether the system can fence all threads of the process.
+    /// Registers for `membarrier`, and returns `true` if it works.
     pub(super) fn prepare() -> bool {
         membarrier(MembarrierCommand::RegisterPrivateExpedited).is_ok() && fence_all()
     }
 
-    /// Fences them.
+    /// Issues a barrier on all threads of the process. Returns `false` on failure.
     pub(super) fn fence_all() -> bool {
         membarrier(MembarrierCommand::PrivateExpedited).is_ok()
     }

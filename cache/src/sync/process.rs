@@ -3,10 +3,10 @@
 use super::atomic::AtomicU32;
 use super::atomic::Ordering::Relaxed;
 
-/// Forks from the first process to this one.
+/// Number of forks between the original process and this one.
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
-/// How many forks there were from the first process to this one.
+/// Returns the number of forks between the original process and this one.
 pub(super) fn forks() -> usize {
     FORKS.load(Relaxed) as usize
 }

@@ -1,4 +1,4 @@
-//! What waits for readers comes back, in time and not before; threads come and go.
+//! Tests of epoch reclamation, thread slots and background workers.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -13,7 +13,7 @@ fn collector() -> &'static Collector {
     Box::leak(Box::new(Collector::new()))
 }
 
-/// Defers something; tells whether it was done.
+/// Defers a closure, and returns a function that reports whether it has run.
 fn defer(guard: &Guard) -> impl Fn() -> bool + use<> {
     let done = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&done);
@@ -29,18 +29,18 @@ fn what_is_deferred_waits_for_a_guard_of_another_thread_and_no_longer() {
     let (leave, leaves) = mpsc::sync_channel::<()>(1);
     let reader = thread::spawn(move || {
         let guard = collector.register().pin();
-        read.send(()).expect("asked for");
-        leaves.recv().expect("told");
+        read.send(()).expect("main thread is waiting");
+        leaves.recv().expect("main thread sends the signal");
         drop(guard);
     });
-    reads.recv().expect("it reads");
+    reads.recv().expect("reader pins");
     let done = defer(&slot.pin());
     for _ in 0..10 {
         collector.collect();
-        assert!(!done(), "while somebody reads");
+        assert!(!done(), "deferred work ran while a reader was pinned");
     }
-    leave.send(()).expect("it waits");
-    reader.join().expect("it only reads");
+    leave.send(()).expect("reader is waiting");
+    reader.join().expect("reader does not panic");
     collector.collect();
     collector.collect();
     assert!(done());
@@ -54,15 +54,15 @@ fn many_removals_bring_memory_back_without_being_told() {
     while !first() {
         slot.pin().defer(|| {});
         removals += 1;
-        assert!(removals < 1_000, "nobody collects");
+        assert!(removals < 1_000, "no collection was triggered");
     }
 }
 
 #[test]
 fn threads_that_live_one_after_the_other_have_the_same_number() {
-    let number = || thread::spawn(|| pin().thread()).join().expect("it only pins");
-    // Tests beside this one have threads too.
-    let highest = (0..1_000).map(|_| number()).max().expect("some");
+    let number = || thread::spawn(|| pin().thread()).join().expect("thread does not panic");
+    // Tests that run concurrently occupy slots too.
+    let highest = (0..1_000).map(|_| number()).max().expect("range is not empty");
     assert!(highest < 500, "{highest}");
     let both = [pin().thread(), number()];
     assert_ne!(both[0], both[1]);
@@ -73,14 +73,14 @@ fn a_thread_can_read_in_the_destructors_that_end_it() {
     struct Late(mpsc::SyncSender<usize>);
     impl Drop for Late {
         fn drop(&mut self) {
-            self.0.send(pin().thread()).expect("asked for");
+            self.0.send(pin().thread()).expect("receiver is alive");
         }
     }
     thread_local! {
         static LATE: std::cell::RefCell<Option<Late>> = const { std::cell::RefCell::new(None) };
     }
     let (send, receive) = mpsc::sync_channel(1);
-    // Either is the first to be destroyed once.
+    // Test both destruction orders of the two thread-locals.
     for pins_first in [true, false] {
         let send = send.clone();
         let thread = thread::spawn(move || {
@@ -88,18 +88,18 @@ fn a_thread_can_read_in_the_destructors_that_end_it() {
             LATE.set(Some(Late(send)));
             drop((pinned, pin()));
         });
-        thread.join().expect("no panic as it ends");
-        receive.recv().expect("it pinned");
+        thread.join().expect("thread exits without panicking");
+        receive.recv().expect("destructor pinned the thread");
     }
 }
 
 #[test]
 fn a_worker_that_panicked_is_started_anew_when_it_is_woken() {
     let (worker, (tell, told)) = (Worker::new(), mpsc::sync_channel(1));
-    worker.wake("panics", || panic!("as its work does")).unwrap();
+    worker.wake("panics", || panic!("deliberate worker panic")).unwrap();
     while told.try_recv().is_err() {
         let tell = tell.clone();
-        worker.wake("works", move || tell.try_send(()).expect("nobody else tells")).unwrap();
+        worker.wake("works", move || tell.try_send(()).expect("channel is empty")).unwrap();
         thread::yield_now();
     }
 }

@@ -12,7 +12,8 @@ use std::task::{Context, Wake, Waker};
 
 use super::executor::contain;
 
-/// The application's waker, until it is dropped, which may run its code too.
+/// Wraps an application waker. The `Option` allows catching a panic from the waker's destructor
+/// too.
 struct Contained(Option<Waker>);
 
 impl Wake for Contained {
@@ -21,7 +22,7 @@ impl Wake for Contained {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // The message of a panic was written; there is nobody else to tell.
+        // The panic hook has already printed the message, and there is no caller to report to.
         let _ = contain(|| self.0.iter().for_each(Waker::wake_by_ref));
     }
 }

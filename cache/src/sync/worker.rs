@@ -13,14 +13,14 @@ use std::thread::{self, JoinHandle};
 pub struct Worker(Mutex<Option<Running>>);
 
 pub(super) struct Running {
-    /// The process that has the thread.
+    /// The ID of the process that spawned the thread.
     process: u32,
     thread: JoinHandle<()>,
 }
 
 impl Worker {
     /// Creates a worker without starting its thread.
-    #[expect(clippy::new_without_default, reason = "it is for statics")]
+    #[expect(clippy::new_without_default, reason = "used to initialise statics")]
     pub const fn new() -> Self {
         Self(Mutex::new(None))
     }
@@ -42,13 +42,13 @@ impl Worker {
         let thread = thread::Builder::new().name(name.to_owned()).spawn(work)?;
         let before = running.replace(Running { process, thread });
         if let Some(theirs) = before.filter(|before| before.process != process) {
-            // Its thread is not here, and what the system knew it by may be another's by now.
+            // The thread belongs to the parent process, and its OS handle may have been reused.
             mem::forget(theirs.thread);
         }
         Ok(())
     }
 
-    /// While this is kept, nobody starts or wakes the thread: for who is about to fork.
+    /// Prevents the thread from being started or woken while the guard is held. Used around a fork.
     pub(super) fn hold(&self) -> MutexGuard<'_, Option<Running>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -60,7 +60,7 @@ impl Drop for Worker {
             if running.process == process::id() {
                 running.thread.thread().unpark();
             } else {
-                mem::forget(running.thread); // as in `wake`
+                mem::forget(running.thread); // see `wake`
             }
         }
     }

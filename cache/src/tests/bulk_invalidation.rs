@@ -1,4 +1,4 @@
-//! What an invalidation of tags and prefixes leaves alone, and what it does when there are too many.
+//! Tests of tag and prefix invalidation: unrelated entries survive, and overflow clears the cache.
 
 use super::{Plain, apart, store};
 use crate::store::FREE_EVERY;
@@ -6,9 +6,9 @@ use crate::{EntryMeta, Store};
 
 const ENTRIES: u64 = 2_000;
 
-/// Four tags for each entry, all of them odd.
+/// Returns four odd tags for an entry.
 fn tags(number: u64) -> [u32; 4] {
-    // Truncation: any 31 bits will do.
+    // Any 31 bits of the hash will do.
     std::array::from_fn(|tag| (apart(4 * number + tag as u64).0 >> 33) as u32 | 1)
 }
 
@@ -29,7 +29,8 @@ fn held(store: &Store<u64>) -> usize {
     (0..ENTRIES).filter(|&number| store.look(apart(number), &key(number)).is_some()).count()
 }
 
-/// Invalidates what nobody has: so many at once, and then a few with steps of housekeeping after each.
+/// Asserts that invalidations that match no entry remove nothing, both in a burst of `burst` and
+/// when interleaved with housekeeping.
 fn nothing_goes(burst: u64, invalidate: impl Fn(&Store<u64>, u64)) {
     for (count, steps) in [(burst, 0), (200, 1), (200, 3)] {
         let store = filled();
@@ -76,7 +77,7 @@ fn a_load_beside_many_other_prefixes_is_stored() {
 fn prefixes_that_were_swept_make_room_for_new_ones() {
     let store = filled();
     let (before, begun) = (held(&store), store.begin_fill());
-    // Less than half of the room, then more than the rest of it.
+    // Use less than half of the budget, and then more than the remainder.
     for (count, first) in [(30, 0), (50, 30)] {
         for number in first..first + count {
             store.remove_prefix(&[vec![7; 60_000], key(number)].concat());
@@ -85,7 +86,10 @@ fn prefixes_that_were_swept_make_room_for_new_ones() {
     }
     assert_eq!((held(&store), store.stats().overflows), (before, 0));
     let old = [vec![7; 60_000], key(0)].concat();
-    assert!(!store.store(begun, apart(ENTRIES), &old, 1), "a load from before it was forgotten");
+    assert!(
+        !store.store(begun, apart(ENTRIES), &old, 1),
+        "a load older than a discarded prefix must be rejected"
+    );
 }
 
 #[test]
@@ -102,11 +106,14 @@ fn more_than_can_be_told_apart_is_an_invalidation_of_everything_and_is_counted()
         let mut numbers = 0..count;
         while store.stats().overflows == 0 {
             assert_eq!(store.look(apart(1), b"k"), Some(1));
-            assert!(!numbers.is_empty(), "no limit");
+            assert!(!numbers.is_empty(), "the pending set never overflowed");
             numbers.by_ref().take(50).for_each(|number| invalidate(&store, number));
         }
         assert_eq!(store.look(apart(1), b"k"), None);
-        assert!(!store.store(ticket, apart(2), b"k", 2), "nobody knows what came since");
+        assert!(
+            !store.store(ticket, apart(2), b"k", 2),
+            "a load older than the overflow must be rejected"
+        );
         store.put(apart(1), b"k", 3);
         invalidate(&store, count);
         while store.housekeep().is_zero() {}
@@ -122,7 +129,7 @@ fn what_a_prefix_covers_is_dead_whatever_other_prefixes_there_are() {
         let store = store(1_000);
         let mut stored = vec![None; keys.len()];
         for step in 0..4 * prefixes.len() {
-            // An order that differs from run to run, and repeats itself.
+            // A deterministic order that differs for each starting point.
             let prefix = prefixes[(first + 7 * step) % prefixes.len()];
             if step % 2 == 0 {
                 let number = (first + 3 * step) % keys.len();

@@ -1,4 +1,4 @@
-//! What a store holds at most, and what it keeps when it has to choose.
+//! Tests of the capacity and weight limits, and of the eviction policy.
 
 use std::sync::Arc;
 use std::thread;
@@ -27,7 +27,7 @@ fn a_store_never_exceeds_its_capacity_and_fills_nearly_all_of_it() {
 
 #[test]
 fn keys_that_were_chosen_to_meet_push_out_one_another_and_nobody_else() {
-    // All of one hash, or only of one place in the table.
+    // Keys that share the full hash, and keys that share only a bucket.
     let ways: [fn(u64) -> KeyHash; 2] = [|_| KeyHash(7 << 49), |number| KeyHash(number << 49)];
     for way in ways {
         let store = store(1_000);
@@ -48,13 +48,17 @@ fn an_entry_in_use_stays_beside_keys_that_were_chosen_to_push_it_out() {
     let store = store(1_000);
     store.put(KeyHash(7), b"honest", 0);
     for number in 1..=500_u64 {
-        assert_eq!(store.get(KeyHash(7), b"honest"), Some(0), "after {number} others of its hash");
+        assert_eq!(
+            store.get(KeyHash(7), b"honest"),
+            Some(0),
+            "evicted after {number} colliding keys"
+        );
         store.put(KeyHash(7), &number.to_be_bytes(), number);
-        assert!(store.stats().evictions < number, "more than one for each");
+        assert!(store.stats().evictions < number, "more than one eviction per insertion");
     }
 }
 
-/// The hits of a trace of keys, each stored on a miss.
+/// Replays a trace of keys, filling on each miss, and returns the number of hits.
 fn hits(capacity: usize, trace: impl Iterator<Item = u64>) -> usize {
     let store = store(capacity);
     let hits = trace
@@ -72,7 +76,7 @@ fn hits(capacity: usize, trace: impl Iterator<Item = u64>) -> usize {
 
 #[test]
 fn a_scan_does_not_evict_what_is_in_use() {
-    // Ten rounds through the hot keys, then nine cold keys for each look at a hot one.
+    // Ten passes over the hot keys, then nine cold keys for each hot access.
     let hot = (0..10).flat_map(|_| 0..500);
     let scan = (0..50_000).map(|n| if n % 10 == 0 { n / 10 % 500 } else { 1_000_000 + n });
     let hits = hits(1_000, hot.chain(scan));
@@ -82,7 +86,7 @@ fn a_scan_does_not_evict_what_is_in_use() {
 #[test]
 fn a_loop_longer_than_the_capacity_keeps_a_part_of_itself() {
     let hits = hits(1_000, (0..20).flat_map(|_| 0..2_000));
-    // Least recently used would hit nothing; the best there can be is half.
+    // LRU would get no hits. The optimal hit rate is 50%.
     assert!(hits > 19 * 500, "{hits} of {}", 19 * 2_000);
 }
 
@@ -109,7 +113,7 @@ fn the_weight_of_all_stays_within_its_limit() {
     }
     assert!(store.stats().weight > 9_800, "{:?}", store.stats());
     store.check_invariants();
-    // One that takes nearly all, whatever shard it falls into, once it is in use.
+    // Once it is hot, an entry that takes nearly all of the limit fits, whichever shard it is in.
     for _ in 0..3 {
         store.put(apart(1), b"big", 9_900);
         assert!(store.stats().weight <= 10_000);
@@ -136,7 +140,10 @@ fn a_written_value_that_is_refused_invalidates_and_a_loaded_one_changes_nothing(
         assert_eq!((store.get(apart(1), b"k"), store.stats().weight), (Some(60), 60));
         assert_eq!(store.write(begun, apart(1), b"k", value, meta), Err(refused));
         assert_eq!((store.get(apart(1), b"k"), store.stats().weight), (None, 0));
-        assert!(!store.store(begun, apart(1), b"k", 1), "loads are fenced too");
+        assert!(
+            !store.store(begun, apart(1), b"k", 1),
+            "a rejected write must fence out earlier loads"
+        );
     }
 }
 
@@ -189,7 +196,7 @@ fn nothing_that_was_stored_is_lost_or_dropped_twice() {
     store.check_invariants();
     while store.housekeep().is_zero() {}
     drop(store);
-    // What waits in another thread's collector comes back when the epoch has moved on.
+    // Nodes that other threads retired are freed once the epoch advances.
     while Arc::strong_count(&token) > 1 {
         crate::sync::pin().collect();
     }

@@ -1,4 +1,4 @@
-//! Values whose `Drop` is code of an application.
+//! Tests of values whose destructors run application code.
 
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
@@ -6,7 +6,7 @@ use std::thread;
 use super::{Plain, apart, store};
 use crate::{EntryMeta, Settings, Store, TimeSource};
 
-/// Takes a lock as it is dropped, if it has one.
+/// A value whose destructor acquires its lock, if it has one.
 #[derive(Clone)]
 struct Value(Option<Arc<Mutex<()>>>);
 
@@ -28,9 +28,9 @@ fn while_too_many_values_wait_for_their_drop_nothing_is_stored_and_invalidations
     while !store.is_clogged() {
         store.put(apart(written % 50), b"k", Value(None));
         written += 1;
-        assert!(written < 200_000, "what waits is not bounded");
+        assert!(written < 200_000, "the drop backlog is unbounded");
     }
-    assert!(written > 60_000, "{written}: a blocked drop is felt too early");
+    assert!(written > 60_000, "the backlog was full after only {written} writes");
     let fill = |number| {
         let ticket = store.begin_fill();
         store.fill(ticket, apart(number), b"k", Value(None), EntryMeta::default())
@@ -56,7 +56,7 @@ fn a_value_that_panics_as_it_is_dropped_takes_no_others_memory_along() {
     struct Panics(Arc<()>);
     impl Drop for Panics {
         fn drop(&mut self) {
-            assert_eq!(Arc::strong_count(&self.0), 0, "as a value may panic");
+            assert_eq!(Arc::strong_count(&self.0), 0, "deliberate destructor panic");
         }
     }
     let store = store(1_000);
@@ -71,16 +71,16 @@ fn a_value_that_panics_as_it_is_dropped_takes_no_others_memory_along() {
         store.free();
     }
     drop(store);
-    assert_eq!(Arc::strong_count(&alive), 1, "dropped with their store, on this thread");
+    assert_eq!(Arc::strong_count(&alive), 1, "remaining values are dropped inline with the store");
 }
 
 #[test]
 fn a_large_cache_of_plain_values_is_freed_by_another_thread_than_drops_it() {
-    /// Tells who drops it.
+    /// Reports the thread that drops it.
     struct Told(mpsc::SyncSender<thread::ThreadId>);
     impl Drop for Told {
         fn drop(&mut self) {
-            self.0.send(thread::current().id()).expect("the test listens");
+            self.0.send(thread::current().id()).expect("receiver is alive");
         }
     }
     for (entries, is_own) in [(100, true), (10_000, false)] {
@@ -96,7 +96,7 @@ fn a_large_cache_of_plain_values_is_freed_by_another_thread_than_drops_it() {
         drop(told);
         store.retire();
         drop(store);
-        // Ends with the last value.
+        // The iterator ends when the last value is dropped.
         let by: Vec<_> = tells.iter().map(|thread| thread == thread::current().id()).collect();
         assert_eq!(by, vec![is_own; entries as usize]);
     }

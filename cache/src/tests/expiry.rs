@@ -1,4 +1,4 @@
-//! How long entries are kept, by a clock that the tests move.
+//! Tests of expiry, bounded staleness and leases, mostly with a manual clock.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -12,14 +12,14 @@ use crate::{
     TimeSource,
 };
 
-/// Sums of steps and periods, of which expiry knows no finer.
+/// Tolerance for the granularity of expiry, summed over its steps and periods.
 const SLACK: Duration = Duration::from_millis(100);
 const SECOND: Duration = Duration::from_secs(1);
 
 pub(super) struct Hand(Arc<AtomicU64>);
 
 impl Hand {
-    /// A clock, and a source that reads it.
+    /// Returns a clock and a time source that reads it.
     fn new() -> (Self, TimeSource) {
         let nanos = Arc::new(AtomicU64::new(1_000_000_000_000));
         let read = Arc::clone(&nanos);
@@ -30,7 +30,7 @@ impl Hand {
         BootTime::from_nanos(self.0.load(Relaxed))
     }
 
-    /// Moves the clock, with all the housekeeping that is due meanwhile.
+    /// Advances the clock, running any housekeeping that becomes due.
     pub(super) fn pass<V: Send + Sync + 'static>(&self, time: Duration, store: &Store<V>) {
         let end = self.0.load(Relaxed) + time.as_nanos() as u64;
         while self.0.load(Relaxed) < end {
@@ -74,7 +74,7 @@ fn what_expired_is_gone_within_two_sweeps() {
     assert!(store.get(apart(1), b"k").is_none() && !store.is_empty());
     hand.pass(11 * SECOND, &store);
     assert_eq!((store.len(), store.stats().expired), (0, 500));
-    // Other tests of the process may hold the collector up for a moment.
+    // Other tests in the process may briefly delay the collector.
     while Arc::strong_count(&value) > 1 {
         store.free();
     }
@@ -105,7 +105,7 @@ fn an_entry_in_use_outlives_its_idle_time_up_to_its_time_to_live() {
     }
     assert_eq!(store.get(apart(2), b"left"), None);
     hand.pass(SECOND / 2, &store);
-    assert_eq!(store.get(apart(1), b"used"), None, "twenty seconds are over");
+    assert_eq!(store.get(apart(1), b"used"), None, "the TTL has elapsed");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn by_the_systems_clock_no_value_is_returned_after_its_time() {
             assert!(asked < TTL, "returned {asked:?} after it was written");
             reads += 1;
         }
-        assert!(reads > 0 || written.elapsed() > TTL / 2, "expired at once");
+        assert!(reads > 0 || written.elapsed() > TTL / 2, "expired immediately");
     }
 }
 
@@ -165,7 +165,7 @@ fn a_value_older_than_its_bound_is_a_miss_unless_the_horizon_vouches_for_it() {
         settings.max_staleness = Some((2_000_000_000, Arc::clone(&horizon)));
     });
     let begun = store.begin_fill();
-    hand.pass(SECOND, &store); // the load takes its time, which counts
+    hand.pass(SECOND, &store); // the duration of the load counts towards the age
     assert!(store.store(begun, apart(1), b"k", 1));
     assert_eq!(store.get(apart(1), b"k"), Some(1));
     hand.pass(SECOND + SLACK, &store);
@@ -175,7 +175,7 @@ fn a_value_older_than_its_bound_is_a_miss_unless_the_horizon_vouches_for_it() {
     hand.pass(2 * SECOND + SLACK, &store);
     assert_eq!(store.get(apart(1), b"k"), None);
     let begun = store.begin_fill();
-    hand.pass(SECOND, &store); // so does the time from a write's beginning to its end
+    hand.pass(SECOND, &store); // so does the duration of a write
     store.write(begun, apart(1), b"k", 2, EntryMeta::default()).unwrap();
     assert_eq!(store.get(apart(1), b"k"), Some(2));
     hand.pass(SECOND + SLACK, &store);
@@ -204,7 +204,7 @@ fn a_sweep_is_followed_by_a_rest_as_long_though_something_is_invalidated_all_the
         hand.0.fetch_add(rest.as_nanos() as u64, Relaxed);
         rested += rest;
     }
-    assert!(rested * 4 > worked * 3, "{worked:?} of work, {rested:?} of rest");
+    assert!(rested * 4 > worked * 3, "swept for {worked:?}, paused for {rested:?}");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_sweep_passes_over_what_is_empty() {
     let calls =
         1 + std::iter::repeat_with(|| store.housekeep()).take_while(Duration::is_zero).count();
     assert_eq!(store.len(), 0);
-    assert!(calls < 10, "{calls} pieces of a sixty-fourth of the table each");
+    assert!(calls < 10, "sweeping took {calls} calls of 1/64 of the table each");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_moment_has_come_though_the_coarse_clock_stands_still() {
     }
 }
 
-/// Stores a value that hangs on these leases; false where one is not alive, or was not `since`.
+/// Stores a value attached to `leases`. Returns `false` unless each has been active since `ticket`.
 fn hang(store: &Store<u8>, number: u64, leases: &[&str], since: Ticket) -> bool {
     let tags: Option<Vec<u32>> =
         leases.iter().map(|name| store.lease_tag(name.as_bytes(), since)).collect();
@@ -251,7 +251,7 @@ fn what_hangs_on_a_lease_stays_while_that_is_kept_alive_and_goes_though_nobody_k
         assert_eq!(store.keep_lease(b"a", None), Ok(9 * SECOND));
         assert_eq!(store.get(apart(1), b"k"), Some(1));
     }
-    // A ninth is the margin for a clock that is slow.
+    // One ninth of the lifetime is the margin for a slow clock.
     hand.0.fetch_add((8 * SECOND - SLACK).as_nanos() as u64, Relaxed);
     assert_eq!(store.get(apart(1), b"k"), Some(1));
     hand.0.fetch_add(SLACK.as_nanos() as u64, Relaxed);
@@ -276,8 +276,8 @@ fn what_went_with_its_lease_stays_dead_whoever_has_the_place_of_that() {
         assert_eq!(store.get(apart(1), b"k"), None);
         assert!(!hang(&store, 2, &["a"], store.begin_fill()));
         store.keep_lease(next.as_bytes(), Some(SECOND)).unwrap();
-        assert_eq!(store.get(apart(1), b"k"), None, "{next} has begun");
-        assert!(!hang(&store, 2, &[next], early), "read before {next} began");
+        assert_eq!(store.get(apart(1), b"k"), None, "granting {next} revived the entry");
+        assert!(!hang(&store, 2, &[next], early), "the value was read before {next} was granted");
         assert!(hang(&store, 2, &[next], store.begin_fill()));
         assert_eq!(store.get(apart(2), b"k"), Some(1));
     }
@@ -308,7 +308,7 @@ fn a_lease_too_many_is_refused_and_counted_until_others_are_over() {
     let keep = |number: usize, lifetime| store.keep_lease(&number.to_le_bytes(), Some(lifetime));
     assert!((0..LEASES_MAX).all(|number| keep(number, SECOND + SECOND / 2).is_ok()));
     assert_eq!(keep(LEASES_MAX, SECOND), Err(LeaseRefused::Full));
-    assert!(keep(7, 60 * SECOND).is_ok(), "it is alive already");
+    assert!(keep(7, 60 * SECOND).is_ok(), "an active lease can still be renewed");
     assert_eq!(store.stats().leases_refused, 1);
     hand.pass(2 * SECOND, &store);
     assert!((LEASES_MAX..2 * LEASES_MAX - 1).all(|number| keep(number, SECOND).is_ok()));

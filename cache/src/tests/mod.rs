@@ -1,4 +1,4 @@
-//! The store against a model, and the fence against threads.
+//! Shared test helpers, and tests of key lookup and the invalidation fence.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -21,11 +21,11 @@ mod push;
 mod removal;
 mod stale;
 
-/// A store as most tests want it, with values that are copied out.
+/// Convenience methods that use default metadata and clone values out of the store.
 trait Plain<V> {
     fn get(&self, hash: KeyHash, key: &[u8]) -> Option<V>;
     fn look(&self, hash: KeyHash, key: &[u8]) -> Option<V>;
-    /// A write whose source changes at once. If another one overtakes it, it only removes.
+    /// Performs a write with an instantaneous source change. If overtaken, it only removes the key.
     fn put(&self, hash: KeyHash, key: &[u8], value: V);
     fn store(&self, ticket: Ticket, hash: KeyHash, key: &[u8], value: V) -> bool;
 }
@@ -52,7 +52,7 @@ fn store<V: Send + Sync + 'static>(capacity: usize) -> Store<V> {
     Store::new(Settings { capacity, ..Settings::new(TimeSource::default()) }).unwrap()
 }
 
-/// Hashes that share nothing: neither bucket nor tag.
+/// Returns a well-mixed hash, so that different numbers share neither a bucket nor a fingerprint.
 fn apart(number: u64) -> KeyHash {
     let mut hash = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     hash = (hash ^ hash >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
@@ -122,7 +122,11 @@ fn a_fill_is_refused_after_any_kind_of_invalidation() {
         store.fill(store.begin_fill(), HASH, b"key", 2, tagged).unwrap();
         assert_eq!(store.get(HASH, b"key"), Some(2));
         way(&store);
-        assert_eq!(store.get(HASH, b"key"), before, "what is there goes too, by way {number}");
+        assert_eq!(
+            store.get(HASH, b"key"),
+            before,
+            "case {number} must also remove the existing entry"
+        );
         assert_eq!((store.stats().fills, store.stats().fills_refused), (1, 1));
     }
 }
@@ -162,7 +166,7 @@ fn a_write_that_anything_overtook_only_removes() {
         let store = store(100);
         let (write, load) = (store.begin_fill(), store.begin_fill());
         way(&store);
-        // Loaded after that, and perhaps before the source took this write.
+        // Loaded after the invalidation, but possibly before the write reached the source.
         store.fill(store.begin_fill(), HASH, b"key", 8, tagged).unwrap();
         let overtaken = store.write(write, HASH, b"key", 1, tagged);
         assert_eq!(
@@ -170,11 +174,18 @@ fn a_write_that_anything_overtook_only_removes() {
             (Err(NotStored::Overtaken), None),
             "{number}"
         );
-        assert!(!store.store(load, HASH, b"key", 2), "it overtakes as any write does");
+        assert!(
+            !store.store(load, HASH, b"key", 2),
+            "an overtaken write must still fence out earlier loads"
+        );
         store.write(store.begin_fill(), HASH, b"key", 3, tagged).unwrap();
         assert_eq!(store.get(HASH, b"key"), Some(3));
         way(&store);
-        assert_ne!(store.get(HASH, b"key"), Some(3), "what is there goes too, by way {number}");
+        assert_ne!(
+            store.get(HASH, b"key"),
+            Some(3),
+            "case {number} must also remove the existing entry"
+        );
         store.check_invariants();
     }
 }
@@ -194,7 +205,7 @@ fn a_value_may_use_the_store_as_it_is_dropped() {
     store.put(KeyHash(1), b"k", Nosy(Arc::clone(&store))); // evicts
     let ticket = store.begin_fill();
     store.remove(KeyHash(1));
-    store.store(ticket, KeyHash(1), b"k", Nosy(Arc::clone(&store))); // refused
+    store.store(ticket, KeyHash(1), b"k", Nosy(Arc::clone(&store))); // is rejected
     store.put(KeyHash(2), b"k", Nosy(Arc::clone(&store)));
     store.clear();
     while Arc::strong_count(&store) > 1 {
@@ -202,16 +213,16 @@ fn a_value_may_use_the_store_as_it_is_dropped() {
     }
 }
 
-/// A source with versions, invalidated after each change as an application does it; values are the
-/// version they were loaded at.
+/// A versioned source that is invalidated after each change, as an application would do. Each
+/// cached value is the version that was loaded.
 struct Source {
     versions: Vec<AtomicU64>,
-    /// The version whose invalidation has returned.
+    /// The latest version whose invalidation has returned.
     announced: Vec<AtomicU64>,
 }
 
-/// Several threads load, one changes and announces by `announce`, and all look: what is found is
-/// never older than what was announced before looking.
+/// Runs several loading readers against one writer, which invalidates through `announce`. Asserts
+/// that no read returns a version older than the one announced before the read.
 fn nothing_stale(announce: impl Fn(&Store<u64>, usize, u64) + Sync) {
     const CHANGES: u64 = 60_000;
     let hash = |number: usize| apart(number as u64);
@@ -251,7 +262,7 @@ fn nothing_stale(announce: impl Fn(&Store<u64>, usize, u64) + Sync) {
         });
     });
     let stats = store.stats();
-    assert!(stats.fills > 0 && stats.fills_refused > 0, "loads never met a change: {stats:?}");
+    assert!(stats.fills > 0 && stats.fills_refused > 0, "no load raced with a change: {stats:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Any sequence of operations, against a model that has no shards, no table and no bounds.
+//! Model-based test that compares random operation sequences with an unsharded, unbounded map.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use super::Plain;
 use crate::fence::bucket;
 use crate::{EntryMeta, Settings, Store, Ticket, TimeSource};
 
-/// Keys of the model: the first two share a hash, the next one shares their bucket of the fence,
-/// the others are apart.
+/// The hashes of the model's keys. The first two are equal, the third shares their fence bucket,
+/// and the others are unrelated.
 const HASHES: [KeyHash; 6] = [
     KeyHash(0x0101_0007_0000_0001),
     KeyHash(0x0101_0007_0000_0001),
@@ -23,13 +23,13 @@ const HASHES: [KeyHash; 6] = [
 ];
 const TAGS: u32 = 3;
 
-/// Neighbours have the first byte in common.
+/// Returns a two-byte key. Adjacent pairs of keys share their first byte.
 fn key(number: usize) -> [u8; 2] {
     let letter = |n: usize| b'a' + u8::try_from(n).unwrap();
     [letter(number / 2), letter(number)]
 }
 
-/// An odd key has the tag of its remainder, every third another one.
+/// Returns a key's tags: one if its number is odd, and another if it is a multiple of three.
 fn tags(number: usize) -> Vec<u32> {
     let number = u32::try_from(number).unwrap();
     let first = (number % 2 == 1).then_some(number % TAGS);
@@ -40,15 +40,15 @@ fn tags(number: usize) -> Vec<u32> {
 #[derive(Clone, Debug)]
 enum Step {
     Begin(usize),
-    /// Ends the load with this number, modulo those begun.
+    /// Completes the load with this index, modulo the number in flight.
     End(usize),
-    /// Ends it as a write.
+    /// Like `End`, but completes it as a write.
     Write(usize),
     Remove(usize),
     Apply(Vec<usize>),
     Flush(usize),
     Tag(u32),
-    /// Of this key, so many bytes.
+    /// Invalidates a prefix, given as a key and a length.
     Prefix(usize, usize),
     Clear,
     Sweep,
@@ -70,7 +70,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What an invalidation hits.
+/// The target of an invalidation.
 #[derive(Clone, Debug)]
 enum Hit {
     Hash(KeyHash),
@@ -91,7 +91,7 @@ impl Hit {
         }
     }
 
-    /// As the fence tells, by buckets of hashes.
+    /// Like `covers`, but for loads, which the fence matches by hash bucket.
     fn refuses(&self, number: usize) -> bool {
         match self {
             Self::Hash(hash) => bucket(*hash) == bucket(HASHES[number]),
@@ -100,7 +100,7 @@ impl Hit {
     }
 }
 
-/// What the store should be: its entries, and a log of invalidations.
+/// The expected state of the store: its entries and a log of invalidations.
 #[derive(Default)]
 struct Model {
     entries: BTreeMap<usize, u64>,
@@ -153,7 +153,7 @@ fn invalidate(store: &Store<u64>, step: &Step) -> Vec<Hit> {
 }
 
 fn agrees_with_the_model(steps: &[Step]) {
-    // In no time: so a sweep is never put off until the store has rested from the last.
+    // With a frozen clock, a sweep is never delayed by the pause after the previous one.
     let settings = Settings::new(TimeSource::new(|| 1));
     let store = Store::new(Settings { capacity: 1_000, ..settings }).unwrap();
     let mut model = Model::default();
@@ -180,7 +180,8 @@ fn agrees_with_the_model(steps: &[Step]) {
                 assert_eq!(stored, !refused, "a write of key {number}");
                 let hit = Hit::Hash(HASHES[number]);
                 if stored {
-                    // It removes nothing but the key's own value, and overtakes as it does.
+                    // A stored write replaces only its own key, but fences out loads like a
+                    // removal.
                     model.log.push(hit);
                     model.entries.insert(number, value);
                 } else {
@@ -194,7 +195,7 @@ fn agrees_with_the_model(steps: &[Step]) {
             assert_eq!(found, model.entries.get(&number).copied(), "key {number} after {step:?}");
         }
         if matches!(step, Step::Sweep) {
-            assert_eq!(store.len(), model.entries.len(), "a sweep leaves nothing that is dead");
+            assert_eq!(store.len(), model.entries.len(), "a sweep must remove all dead entries");
         }
         store.check_invariants();
     }

@@ -1,11 +1,11 @@
-//! Patterns: what they match, and what an invalidation by pattern takes.
+//! Tests of pattern matching and invalidation by pattern.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::{InvalidPattern, Pattern};
 
-/// The plain definition, which takes exponential time.
+/// Reference implementation of glob matching, which takes exponential time.
 fn matches(pattern: &[u8], key: &[u8]) -> bool {
     match pattern {
         [] => key.is_empty(),
@@ -32,7 +32,7 @@ proptest! {
 fn a_pattern_that_takes_too_long_counts_as_a_match() {
     let pattern = Pattern::new(&[&b"k*"[..], &[b'a'; 200], b"b"].concat()).unwrap();
     let key = |len| [&b"k"[..], &vec![b'a'; len]].concat();
-    assert!(pattern.matches(&key(60_000)), "it does not match, and nobody looks that long");
+    assert!(pattern.matches(&key(60_000)), "reaching the limit must count as a match");
     assert!(!pattern.matches(&key(10)));
 }
 
@@ -72,10 +72,13 @@ fn an_invalidation_by_pattern_takes_what_it_matches_however_many_there_are() {
     }
     assert!((0..50).all(|number| held(number) == [false, true]));
     assert!((50..1_000).all(|number| held(number) == [true, true]));
-    assert!(!store.store(begun, apart(0), b"order/1/total", 1), "its load began before");
+    assert!(
+        !store.store(begun, apart(0), b"order/1/total", 1),
+        "a load older than the pattern must be rejected"
+    );
     assert!(store.store(begun, apart(1), b"order/1/other", 1));
     assert_eq!(store.stats().patterns_widened, 0);
-    // More than are told apart are read as their prefixes, which is counted, and no others go.
+    // Patterns beyond the limit are widened to their prefixes and counted. Other keys survive.
     for number in 50..500 {
         let pattern = format!("order/{number}/t*");
         store.remove_pattern(&Pattern::new(pattern.as_bytes()).unwrap());
@@ -85,6 +88,6 @@ fn an_invalidation_by_pattern_takes_what_it_matches_however_many_there_are() {
     assert!((500..1_000).all(|number| held(number) == [true, true]));
     while store.housekeep().is_zero() {}
     fill(1);
-    assert_eq!(held(1), [true, true], "what came since");
+    assert_eq!(held(1), [true, true], "entries stored afterwards must be found");
     store.check_invariants();
 }

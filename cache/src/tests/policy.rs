@@ -1,4 +1,4 @@
-//! Lives that grow, and times that change while entries are there.
+//! Tests of the adaptive TTL, and of policy changes that affect existing entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +21,12 @@ fn what_is_in_use_lives_longer_up_to_a_limit_and_the_rest_does_not() {
     assert_eq!(store.get(apart(1), b"used"), Some(1));
     hand.pass(4 * SECOND, &store);
     assert_eq!((store.get(apart(1), b"used"), store.get(apart(2), b"not")), (Some(1), None));
-    // 10, 15, 22 and so on.
+    // The lifetime grows from 10 s to 15 s, 22 s and so on.
     (0..10).for_each(|_| assert_eq!(store.get(apart(1), b"used"), Some(1)));
     hand.pass(46 * SECOND, &store);
     assert_eq!(store.get(apart(1), b"used"), Some(1));
     hand.pass(2 * SECOND, &store);
-    assert_eq!(store.get(apart(1), b"used"), None, "a minute is the most");
+    assert_eq!(store.get(apart(1), b"used"), None, "the maximum lifetime is one minute");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Values that come with other peers' changes: what they replace, and what they don't.
+//! Tests of values pushed by other peers.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::expiry;
 use super::{Plain, apart};
 use crate::{EntryMeta, Settings, Store};
 
-/// A version, and something that tells values apart.
+/// A source version, and a marker that distinguishes values.
 type Value = (u64, char);
 
 fn versioned(change: impl FnOnce(&mut Settings<Value>)) -> (expiry::Hand, Store<Value>) {
@@ -24,17 +24,25 @@ fn a_pushed_value_takes_the_place_of_an_older_one_and_of_nothing_else() {
         let replacement = store.outdate(hash, key, value.0);
         replacement.map(|replacement| store.push(replacement, hash, key, value).is_ok())
     };
-    assert_eq!((push((1, 'a')), store.get(hash, key)), (None, None), "nothing was here");
+    assert_eq!((push((1, 'a')), store.get(hash, key)), (None, None), "an absent key is not stored");
     store.put(hash, key, (2, 'a'));
     assert_eq!((push((3, 'b')), store.get(hash, key)), (Some(true), Some((3, 'b'))));
-    assert_eq!((push((2, 'c')), store.get(hash, key)), (None, Some((3, 'b'))), "it came late");
+    assert_eq!(
+        (push((2, 'c')), store.get(hash, key)),
+        (None, Some((3, 'b'))),
+        "a late push is ignored"
+    );
     assert_eq!(
         (push((3, 'c')), store.get(hash, key)),
         (None, None),
-        "which is newer, nobody knows"
+        "equal versions cannot be ordered, so the key is removed"
     );
     store.remove(hash);
-    assert_eq!((push((4, 'd')), store.get(hash, key)), (None, None), "it may be deleted");
+    assert_eq!(
+        (push((4, 'd')), store.get(hash, key)),
+        (None, None),
+        "the key may have been deleted"
+    );
     let stats = store.stats();
     assert_eq!((stats.pushed, stats.replaced), (5, 1));
     store.check_invariants();
@@ -47,9 +55,12 @@ fn whatever_comes_between_a_change_and_its_value_is_newer() {
     let meets = |between: &dyn Fn()| {
         store.put(hash, key, (1, 'a'));
         let load = store.begin_fill();
-        let replacement = store.outdate(hash, key, 2).expect("it is older");
-        assert_eq!(store.get(hash, key), None, "nobody has the old value any more");
-        assert!(!store.store(load, hash, key, (1, 'a')), "a load from before may have read it");
+        let replacement = store.outdate(hash, key, 2).expect("cached value is older");
+        assert_eq!(store.get(hash, key), None, "the old value must be removed");
+        assert!(
+            !store.store(load, hash, key, (1, 'a')),
+            "an earlier load may have read the old value"
+        );
         between();
         let _ = store.push(replacement, hash, key, (2, 'b'));
         let found = store.get(hash, key);
@@ -62,7 +73,7 @@ fn whatever_comes_between_a_change_and_its_value_is_newer() {
     assert_eq!(meets(&|| store.clear()), None);
     let loads = || assert!(store.store(store.begin_fill(), hash, key, (3, 'c')));
     assert_eq!(meets(&loads), Some((3, 'c')));
-    // Before the change came, but after its value was written.
+    // The prefix is invalidated after the pushed value was written, but before the push arrives.
     store.put(hash, key, (1, 'a'));
     store.remove_prefix(b"ke");
     assert!(store.outdate(hash, key, 2).is_none());

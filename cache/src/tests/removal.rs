@@ -1,4 +1,4 @@
-//! Who is told of entries that go, and looking at all that are there.
+//! Tests of removal listeners and scans.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver};
@@ -19,7 +19,7 @@ fn listened(capacity: usize) -> (Hand, Store<u32>, Told) {
         settings.ttl = Some(Duration::from_secs(60));
         settings.listener = Some(Box::new(move |removal| {
             tell.send((removal.key.to_vec(), *removal.value, removal.cause)).unwrap();
-            assert_ne!(*removal.value, 13, "as a listener may panic");
+            assert_ne!(*removal.value, 13, "deliberate listener panic");
         }));
     });
     (hand, store, told)
@@ -50,7 +50,7 @@ fn a_listener_is_told_of_each_entry_that_goes_and_why() {
     store.remove(apart(1));
     assert!(!store.store(load, apart(1), b"k", 6));
     store.free();
-    assert!(told.try_recv().is_err(), "what was never there does not go");
+    assert!(told.try_recv().is_err(), "a rejected fill is not a removal");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Soft invalidations: what is shown to whom.
+//! Tests of soft invalidation.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn keeping(change: impl FnOnce(&mut Settings<u64>)) -> (Hand, Store<u64>) {
     })
 }
 
-/// What a reader gets that takes stale values, and whether it is marked.
+/// Reads with stale values allowed. Returns the value and whether it is stale.
 fn shown(store: &Store<u64>, number: u64) -> Option<(u64, bool)> {
     store.with_stale(apart(number), b"user/ann", |entry, is_stale| (*entry.value(), is_stale))
 }
@@ -28,7 +28,7 @@ fn fill(store: &Store<u64>, number: u64) {
 
 type Invalidate = fn(&Store<u64>);
 
-/// Each kind, soft and hard.
+/// Returns the soft and hard variants of each kind of invalidation.
 fn kinds() -> [(Invalidate, Invalidate); 6] {
     [
         (|store| store.soften(&[apart(1).0]), |store| store.remove(apart(1))),
@@ -52,7 +52,7 @@ fn what_was_invalidated_softly_is_shown_only_to_who_asks_for_it() {
         let load = store.begin_fill();
         soften(&store);
         let late = store.fill(load, apart(1), b"user/ann", 9, META);
-        assert!(late.is_err(), "a load from before, {number}");
+        assert!(late.is_err(), "case {number}: an earlier load must be rejected");
         for swept in [false, true] {
             assert_eq!(store.get(apart(1), b"user/ann"), None, "{number}, swept: {swept}");
             assert_eq!(shown(&store, 1), Some((1, true)), "{number}, swept: {swept}");
@@ -61,7 +61,7 @@ fn what_was_invalidated_softly_is_shown_only_to_who_asks_for_it() {
         remove(&store);
         assert_eq!(shown(&store, 1), None, "{number}");
         soften(&store);
-        assert_eq!(shown(&store, 1), None, "what is gone does not come back, {number}");
+        assert_eq!(shown(&store, 1), None, "case {number}: a removed value must not reappear");
         fill(&store, 1);
         assert_eq!(shown(&store, 1), Some((1, false)));
         remove(&store);
@@ -92,12 +92,12 @@ fn a_stale_value_is_shown_no_longer_than_it_may_live() {
         fill(&store, 2);
         hand.pass(HOUR / 2, &store);
         soften(&store);
-        assert_eq!(shown(&store, 1), None, "nobody had asked for it for too long");
+        assert_eq!(shown(&store, 1), None, "the time to idle elapsed before the invalidation");
         fill(&store, 1);
         soften(&store);
         assert_eq!(shown(&store, 1), Some((1, true)));
         hand.pass(HOUR / 2, &store);
-        assert_eq!(shown(&store, 1), None, "stale or not, nobody had asked for it");
+        assert_eq!(shown(&store, 1), None, "the time to idle also applies to stale values");
         fill(&store, 3);
         soften(&store);
         hand.pass(HOUR, &store);

@@ -1,7 +1,7 @@
-//! Values that know whether they are alive.
+//! Canary values that detect use after drop and double drops.
 //!
-//! A value points to a cell that outlives it. Reading a value that was dropped, and dropping it
-//! twice, is found at the cell, since what a node leaves behind still points there.
+//! Each value points to a counter cell that outlives it. The memory of a freed node still points to
+//! that cell, so a late read or a second drop is detected there.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,10 +11,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use weft_cache_interleaved::sync::atomic::AtomicBool;
 use weft_cache_interleaved::sync::is_dropping;
 
-/// Values of one run at most.
+/// Maximum number of values in one run.
 const CELLS: usize = 512;
 
-/// What became of one value.
+/// How often one value was created and dropped.
 #[derive(Default)]
 struct Life {
     begun: AtomicU64,
@@ -23,7 +23,8 @@ struct Life {
 
 type Arena = &'static [Life];
 
-/// Kept for the whole process: they are looked at when what pointed there is gone.
+/// Keeps all arenas for the life of the process, because cells are checked after their values are
+/// gone.
 static ARENAS: std::sync::Mutex<Vec<Arena>> = std::sync::Mutex::new(Vec::new());
 
 thread_local! {
@@ -37,10 +38,10 @@ thread_local! {
     static HABIT: RefCell<Option<Habit>> = const { RefCell::new(None) };
 }
 
-/// What values do as they are dropped, by their version.
+/// A callback that runs in each value's destructor and receives its version.
 type Habit = Rc<dyn Fn(u64)>;
 
-/// A value: a version of what it was loaded from.
+/// A test value that carries the source version it was loaded from.
 pub(crate) struct Canary {
     life: &'static Life,
     version: u64,
@@ -54,7 +55,7 @@ impl Canary {
         Self { life, version }
     }
 
-    /// Its version. Others may take a step before it is read, and before it was read.
+    /// Returns the version, checking that the value is alive before and after a scheduling point.
     pub(crate) fn read(&self) -> u64 {
         self.check();
         step();
@@ -62,12 +63,12 @@ impl Canary {
         self.version
     }
 
-    /// Its version, for who holds a lock.
+    /// Returns the version without a scheduling point, for use under a lock.
     pub(crate) const fn version(&self) -> u64 {
         self.version
     }
 
-    /// Its version, for a caller who got it back, and whose own it is.
+    /// Consumes a value that was returned to the caller, which may drop it on any thread.
     pub(crate) fn returned(self) -> u64 {
         let version = self.read();
         self.life.dropped.fetch_add(1, SeqCst);
@@ -75,9 +76,9 @@ impl Canary {
         version
     }
 
-    /// It weighs what its version says.
+    /// Returns the value's weight, which equals its version.
     pub(crate) fn weight(&self) -> u32 {
-        u32::try_from(self.version).expect("versions here are small")
+        u32::try_from(self.version).expect("test versions fit in a u32")
     }
 
     fn check(&self) {
@@ -96,7 +97,7 @@ impl Drop for Canary {
         let before = self.life.dropped.fetch_add(1, SeqCst);
         if !std::thread::panicking() {
             assert_eq!(before, 0, "a value was dropped twice");
-            assert!(!FOREIGN.get() || is_dropping(), "dropped in a call");
+            assert!(!FOREIGN.get() || is_dropping(), "a value was dropped outside the drop thread");
             let habit = HABIT.with_borrow(Clone::clone);
             if let Some(habit) = habit {
                 habit(self.version);
@@ -105,26 +106,26 @@ impl Drop for Canary {
     }
 }
 
-/// Whether values may be dropped by the dropping thread only.
+/// Sets whether values may be dropped only by the drop thread.
 pub(crate) fn foreign(only: bool) {
     FOREIGN.set(only);
 }
 
-/// Has values do something as they are dropped, until this is called again.
+/// Sets or clears the callback that runs in each value's destructor.
 pub(crate) fn habit(habit: Option<Habit>) {
     drop(HABIT.replace(habit));
 }
 
-/// Others may go first.
+/// Inserts a scheduling point.
 pub(crate) fn step() {
     AtomicBool::new(false).load(SeqCst);
 }
 
-/// Before a run.
+/// Resets all state before a run.
 pub(crate) fn reset() {
     NEXT.set(0);
     FOREIGN.set(false);
-    // Not dropped: it belongs to a run that failed.
+    // Leak any callback left by a failed run instead of dropping it.
     std::mem::forget(HABIT.take());
     ARENA.with(|arena| {
         for life in *arena {
@@ -134,12 +135,12 @@ pub(crate) fn reset() {
     });
 }
 
-/// After a run, when everything that could hold a value is gone.
+/// Asserts that every value was dropped exactly once. Call this after all stores are dropped.
 pub(crate) fn all_dropped_once() {
     ARENA.with(|arena| {
         for (number, life) in arena[..NEXT.get()].iter().enumerate() {
             let (begun, dropped) = (life.begun.load(SeqCst), life.dropped.load(SeqCst));
-            assert_eq!((begun, dropped), (1, 1), "value {number}: made and dropped");
+            assert_eq!((begun, dropped), (1, 1), "value {number} must be created and dropped once");
         }
     });
 }

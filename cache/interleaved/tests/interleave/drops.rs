@@ -1,5 +1,5 @@
-//! Values that misbehave as they are dropped, in the middle of calls that take them, replace them and
-//! remove them. None is dropped in a call, and no call waits for one.
+//! Misbehaving destructors, racing with calls that insert, replace and remove values. No call may
+//! run a destructor or wait for one.
 
 use std::panic::resume_unwind;
 use std::rc::Rc;
@@ -12,25 +12,25 @@ use crate::explore::{ANN, BOB, CAT, DAN, META, TAG, explore, look, store, write}
 use weft_cache_interleaved::sync::{Mutex, OnPurpose, drop_left};
 use weft_cache_interleaved::{Pattern, Store};
 
-/// What values store as they are dropped begins with this version, and does nothing when its turn comes.
+/// The version of values that destructors store. Their own destructors do nothing.
 const AFTERWARDS: u64 = 10;
-/// A value takes its time.
+/// Scheduling points in a slow destructor.
 const DROP_STEPS: usize = 6;
 
-/// What values can reach.
+/// The state that destructors can access.
 struct World {
     store: Store<Canary>,
     other: Store<Canary>,
-    /// A lock of the application's, which its threads hold as they call.
+    /// An application lock, held while calling the cache.
     pool: Mutex<()>,
 }
 
-/// What an application does with the lock held.
+/// The calls that the application makes while it holds the lock.
 type Calls = fn(&World);
 
-/// Replaces, removes, and stores what is refused.
+/// Replaces a value, removes it, and attempts a fill that is rejected.
 fn writes(World { store, pool, .. }: &World) {
-    let held = pool.lock().expect("nobody panics under it");
+    let held = pool.lock().expect("lock is not poisoned");
     write(store, ANN, 1);
     let overtaken = store.begin_fill();
     store.remove(ANN.hash);
@@ -39,15 +39,15 @@ fn writes(World { store, pool, .. }: &World) {
     store.remove_tag(TAG);
     assert!(
         look(store, ANN).is_none_or(|found| found == AFTERWARDS),
-        "or what a value has written"
+        "only a value written by a destructor may remain"
     );
     drop(held);
 }
 
-/// Stores what was loaded, and has it removed in every other way.
+/// Fills a key and removes it with each of the other kinds of invalidation.
 fn fills(World { store, pool, .. }: &World) {
-    let held = pool.lock().expect("nobody panics under it");
-    let pattern = Pattern::new(b"user/a?n").expect("it is one");
+    let held = pool.lock().expect("lock is not poisoned");
+    let pattern = Pattern::new(b"user/a?n").expect("pattern is valid");
     let removals: [&dyn Fn(); 5] = [
         &|| store.apply(&[ANN.hash.0; 64]),
         &|| store.clear(),
@@ -56,7 +56,7 @@ fn fills(World { store, pool, .. }: &World) {
         &|| store.cascade(DAN.hash, TAG),
     ];
     for remove in removals {
-        // What a value does may overtake it.
+        // A destructor's write may overtake this fill.
         let _ = store.fill(store.begin_fill(), ANN.hash, ANN.name, Canary::new(1), META);
         remove();
         assert!(look(store, ANN).is_none_or(|found| found == AFTERWARDS));
@@ -64,9 +64,9 @@ fn fills(World { store, pool, .. }: &World) {
     drop(held);
 }
 
-/// Makes room by weight, and drops a cache with what it holds.
+/// Evicts by weight, and then drops a cache that still has entries.
 fn a_brief_cache(World { pool, .. }: &World) {
-    let held = pool.lock().expect("nobody panics under it");
+    let held = pool.lock().expect("lock is not poisoned");
     let mut brief = store(|settings| {
         settings.is_foreign = true;
         settings.weigher = Some((Arc::new(|_, value| value.weight()), 5));
@@ -111,7 +111,7 @@ fn in_the_middle_of(calls: Calls, habit: fn(&World)) {
         });
         while drop_left() {}
         world.store.check_invariants();
-        // What is left goes with its store, on this thread.
+        // The remaining values are dropped with the store, on this thread.
         canary::foreign(false);
         canary::habit(None);
     });
@@ -129,7 +129,7 @@ fn a_value_may_panic_as_it_is_dropped() {
 
 #[test]
 fn a_value_may_take_a_lock_that_a_caller_holds() {
-    whatever_values_do(|world| drop(world.pool.lock().expect("nobody panics under it")));
+    whatever_values_do(|world| drop(world.pool.lock().expect("lock is not poisoned")));
 }
 
 #[test]

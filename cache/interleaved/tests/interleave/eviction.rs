@@ -1,4 +1,4 @@
-//! Writers that make room for what they store.
+//! Concurrent writers that trigger eviction.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use shuttle::thread;
 
 use crate::explore::{ANN, BOB, CAT, DAN, explore, look, store, write};
 
-/// What all may weigh: an entry weighs its version.
+/// The store's weight limit. An entry's weight equals its version.
 const WEIGHT_MAX: u64 = 10;
 
 #[test]
@@ -25,13 +25,20 @@ fn two_writers_shed_weight_until_it_is_within_its_limit() {
                     write(store, one, 6);
                     write(store, other, 5);
                     let weight = store.stats().weight;
-                    assert!(weight <= WEIGHT_MAX + 6, "{weight}: more than the other's last");
+                    assert!(
+                        weight <= WEIGHT_MAX + 6,
+                        "weight {weight} exceeds the limit by more than one write"
+                    );
                 });
             }
             scope.spawn(|| store.remove(ANN.hash));
         });
         let held: u64 = [ANN, BOB, CAT, DAN].iter().filter_map(|&key| look(&store, key)).sum();
-        assert_eq!(store.stats().weight, held, "no weight is lost, none is counted twice");
+        assert_eq!(
+            store.stats().weight,
+            held,
+            "the total must equal the sum of the entries' weights"
+        );
         assert!(held <= WEIGHT_MAX, "{held}");
         store.check_invariants();
     });
@@ -47,7 +54,7 @@ fn two_writers_keep_within_the_capacity() {
                 scope.spawn(move || {
                     for key in keys {
                         write(store, key, 1);
-                        assert!(store.len() <= 2, "the part of these keys has room for two");
+                        assert!(store.len() <= 2, "the shard of these keys holds two entries");
                     }
                 });
             }

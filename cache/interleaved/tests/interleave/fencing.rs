@@ -1,4 +1,4 @@
-//! Loads that are overtaken by invalidations of every kind, at every step.
+//! Loads that race with every kind of invalidation.
 
 use shuttle::thread;
 use weft_proto::shards::{ShardSet, shard_of};
@@ -7,8 +7,8 @@ use crate::canary::Canary;
 use crate::explore::{ANN, BOB, CAT, DAN, META, Source, TAG, explore, look, store, write};
 use weft_cache_interleaved::{EntryMeta, Pattern, Store};
 
-/// Two threads look and load, one changes and invalidates: what is found is never older than what
-/// was announced before looking.
+/// Runs two loading readers against one invalidating writer. Asserts that no read returns a version
+/// older than the one announced before the read.
 fn nothing_stale(invalidate: fn(&Store<Canary>, u64)) {
     explore(move || {
         let (store, source) = (store(|_| {}), Source::new());
@@ -24,7 +24,7 @@ fn nothing_stale(invalidate: fn(&Store<Canary>, u64)) {
         });
         source.look(&store, ANN);
         source.look_or_load(&store, ANN);
-        assert_eq!(look(&store, ANN), Some(2), "a load that nothing overtakes is stored");
+        assert_eq!(look(&store, ANN), Some(2), "an uncontended load must be stored");
         store.check_invariants();
     });
 }
@@ -75,11 +75,11 @@ fn what_was_made_of_a_key_s_old_value_does_not_outlive_a_cascade() {
                 let ticket = store.begin_fill();
                 let ann = look(&store, ANN).unwrap_or_else(|| source.read());
                 let meta = EntryMeta { tags: &[MADE_OF_ANN], ..META };
-                // It may be refused.
+                // The fill may be rejected.
                 let _ = store.fill(ticket, BOB.hash, BOB.name, Canary::new(ann), meta);
             });
         });
-        assert_ne!(look(&store, BOB), Some(0), "made of what ann was before");
+        assert_ne!(look(&store, BOB), Some(0), "a value derived from the old version survived");
         store.check_invariants();
     });
 }
@@ -91,7 +91,8 @@ fn nothing_stale_is_found_after_a_write() {
 
 #[test]
 fn nothing_stale_is_found_after_everything_was_cleared() {
-    // Of all areas every one is a step; a scheduler would lose itself there.
+    // A clear takes one step per hash shard, so this scenario is smaller to keep the search space
+    // manageable.
     explore(|| {
         let (store, source) = (store(|_| {}), Source::new());
         thread::scope(|scope| {

@@ -1,8 +1,7 @@
-//! The whole way of a miss: table, fence and single flight together.
+//! The full miss path: table, fence and single-flight loading together.
 //!
-//! What makes one future of many is the library's (`Shared`), and decides in one step here: what
-//! happens inside of it is its own to test. Every step around it is interleaved, and so is every step
-//! of the loads that it polls.
+//! The scheduler interleaves every step around the shared future, and every step of the loads that
+//! it polls.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -26,12 +25,13 @@ struct World {
     store: Store<Canary>,
     flights: Flights<Canary>,
     source: Source,
-    /// Loads that have begun, and those that are to fail.
+    /// Number of loads started.
     loaded: AtomicU64,
+    /// Number of initial loads that fail.
     failing: u64,
 }
 
-/// What a load asks for before it reads its source.
+/// A key that a load requests before it reads the source.
 type Needs = Option<Key>;
 
 #[derive(Debug, PartialEq)]
@@ -68,7 +68,7 @@ impl World {
         Arc::new(Self { store, flights, source, loaded: AtomicU64::new(0), failing })
     }
 
-    /// As a handle's `get_or_load`.
+    /// Mirrors `get_or_load` on a cache handle.
     async fn ask(self: &Arc<Self>, key: Key, needs: Needs) -> Result<u64, Refused> {
         if let Some(found) = look(&self.store, key) {
             return Ok(found);
@@ -86,14 +86,14 @@ impl World {
         }
     }
 
-    /// Boxed, since a load may ask for another.
+    /// Loads from the source. Boxed because a load may recursively request another key.
     fn read(self: Arc<Self>, needs: Needs) -> BoxFuture<'static, Result<Canary, Refused>> {
         Box::pin(async move {
             let number = self.loaded.fetch_add(1, SeqCst);
             yield_now().await;
             if let Some(key) = needs {
                 let back = if key.name == ANN.name { BOB } else { ANN };
-                // Whatever comes of it.
+                // The nested result does not matter.
                 let _ = self.ask(key, Some(back)).await;
             }
             let loaded = self.source.read();
@@ -102,13 +102,13 @@ impl World {
         })
     }
 
-    /// Asks, and holds the answer against what was announced before asking.
+    /// Requests [`ANN`], and asserts that the result is not stale.
     fn ask_for_news(self: &Arc<Self>) {
         self.source.asked(|| block_on(self.ask(ANN, None)).ok());
     }
 
     fn end(&self) {
-        assert_eq!(self.flights.count(), 0, "a load that nobody waits for");
+        assert_eq!(self.flights.count(), 0, "a load outlived its waiters");
         self.source.look(&self.store, ANN);
         self.store.check_invariants();
     }
@@ -229,7 +229,7 @@ fn a_loaded_value_is_dropped_by_none_of_those_who_wait() {
             });
         });
         world.end();
-        // What is left goes with its store, on this thread.
+        // The remaining values are dropped with the store, on this thread.
         canary::foreign(false);
     });
 }

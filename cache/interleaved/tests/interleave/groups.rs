@@ -1,5 +1,5 @@
-//! Keys that change as one, under look-ups of several keys and of single ones; and transactions, which
-//! come one after another whatever else is invalidated.
+//! Atomicity of group writes under multi-key and single-key reads, and serialisability of
+//! transactions under concurrent invalidation.
 
 use shuttle::thread;
 
@@ -9,7 +9,7 @@ use weft_cache_interleaved::sync::atomic::AtomicU64;
 use weft_cache_interleaved::sync::atomic::Ordering::SeqCst;
 use weft_cache_interleaved::{Change, Condition, NotCommitted, Store, Version};
 
-/// In both parts of the store.
+/// One key in each table shard.
 const GROUP: [Key; 2] = [ANN, DAN];
 
 fn change(key: Key, version: u64) -> Change<'static, Canary> {
@@ -21,7 +21,7 @@ fn write_all(store: &Store<Canary>, group: [Key; 2], version: u64) -> bool {
     store.write_all(begun, group.map(|key| change(key, version)).into(), META).is_ok()
 }
 
-/// What a group is found with, and the versions of its entries.
+/// Reads the group, and returns each entry's value and version.
 fn look_all(store: &Store<Canary>) -> Vec<Option<(u64, Version)>> {
     let keys = GROUP.map(|key| (key.hash, key.name));
     store.with_all(&keys, |entry| (entry.value().read(), entry.version()))
@@ -51,7 +51,7 @@ fn who_looks_several_keys_up_finds_all_of_a_group_or_nothing() {
                     let found = look_all(&store);
                     let found = found.iter().map(|found| found.map(|(value, _)| value));
                     let found: Vec<Option<u64>> = found.collect();
-                    assert_eq!(found[0], found[1], "a part of a group");
+                    assert_eq!(found[0], found[1], "read a partially applied group");
                 }
             });
         });
@@ -89,7 +89,7 @@ fn transactions_on_one_version_are_done_once() {
                 scope.spawn(|| {
                     let found = look_all(&store);
                     let [Some((ann, old)), Some((dan, _))] = found[..] else {
-                        panic!("nothing removes them")
+                        panic!("the keys are never removed")
                     };
                     assert_eq!(ann, dan);
                     let changes = GROUP.map(|key| change(key, ann + 1)).into();
@@ -135,7 +135,15 @@ fn an_invalidation_of_many_keys_comes_before_a_transaction_or_after_it() {
             });
             (depends.join().unwrap(), fills.join().unwrap())
         });
-        assert_eq!(look(&store, ANN), None, "made of what was invalidated: {depends}");
-        assert_eq!(look(&store, DAN), fills.then_some(1), "only after the invalidation");
+        assert_eq!(
+            look(&store, ANN),
+            None,
+            "a value based on invalidated data survived (committed: {depends})"
+        );
+        assert_eq!(
+            look(&store, DAN),
+            fills.then_some(1),
+            "the insert can commit only after the invalidation"
+        );
     });
 }

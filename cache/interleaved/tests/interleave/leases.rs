@@ -1,4 +1,4 @@
-//! Readers of what hangs on leases, against their ends, keep-alives and new lives, and against sweeps.
+//! Reads of leased entries, racing with expiry, revocation, renewal, new grants and sweeps.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -12,10 +12,10 @@ use crate::explore::{ANN, DAN, Key, META, explore, look, store};
 use weft_cache_interleaved::{Store, TimeSource};
 
 const LIFETIME: Duration = Duration::from_secs(1);
-/// Longer than a lifetime, and than a store rests between two sweeps.
+/// A duration in nanoseconds that exceeds both [`LIFETIME`] and the sweep interval.
 const LONG: u64 = 10_000_000_000;
 
-/// A store whose time the scenario moves, and which has rested once.
+/// Returns a manual clock, and a store that uses it and has started its sweep interval.
 fn timed() -> (Arc<AtomicU64>, Store<Canary>) {
     let now = Arc::new(AtomicU64::new(1));
     let read = Arc::clone(&now);
@@ -28,7 +28,7 @@ fn sweep(store: &Store<Canary>) {
     while store.housekeep().is_zero() {}
 }
 
-/// Stores a value that hangs on a lease; whether that is alive.
+/// Stores a value attached to a lease. Returns `false` if the lease is not active.
 fn hang(store: &Store<Canary>, key: Key, lease: &[u8], version: u64) -> bool {
     let ticket = store.begin_fill();
     let Some(tag) = store.lease_tag(lease, ticket) else { return false };
@@ -48,7 +48,7 @@ fn what_went_with_its_lease_is_not_found_while_that_begins_anew_and_is_swept() {
             scope.spawn(|| {
                 store.keep_lease(b"a", Some(LIFETIME)).unwrap();
                 assert!(hang(&store, DAN, b"a", 2));
-                assert_eq!(look(&store, DAN), Some(2), "stored under the new life");
+                assert_eq!(look(&store, DAN), Some(2), "an entry of the new grant must be found");
             });
             scope.spawn(|| sweep(&store));
         });
@@ -83,17 +83,17 @@ fn what_hung_on_a_revoked_lease_is_not_found_though_another_gets_its_place() {
         thread::scope(|scope| {
             scope.spawn(|| {
                 store.end_lease(b"a");
-                (0..2).for_each(|_| assert_eq!(look(&store, ANN), None, "dead, and found"));
+                (0..2).for_each(|_| assert_eq!(look(&store, ANN), None, "found a dead entry"));
             });
             scope.spawn(|| (0..2).for_each(|_| _ = hang(&store, ANN, b"a", 2)));
             scope.spawn(|| {
                 for lease in [b"b", b"c"] {
-                    // There is room for two.
+                    // The table has only two lease slots.
                     let _ = store.keep_lease(lease, Some(LIFETIME));
                 }
             });
         });
-        assert_eq!(look(&store, ANN), None, "dead, and found");
+        assert_eq!(look(&store, ANN), None, "found a dead entry");
         store.check_invariants();
     });
 }

@@ -1,15 +1,15 @@
-//! The cache under orders of steps that the test decides.
+//! Concurrency tests of the cache under a controlled scheduler (shuttle).
 //!
-//! The sources are the very ones that ship, built once more as weft-cache-interleaved, on top of a
-//! `sync` whose atomics and locks stop before each step and let a scheduler say who goes
-//! next (shuttle). Collected memory is given back as soon as the rules allow it, so that it is freed,
-//! and used anew, in the middle of every run. Small tables make keys meet.
+//! `weft-cache-interleaved` compiles the production sources against a `sync` module whose atomics
+//! and locks yield to the scheduler before each step. Retired memory is reclaimed as early as the
+//! epoch rules allow, so it is freed and reused during every run. Small tables make keys collide.
 //!
-//! What each run must show: nothing stale, nothing lost, nothing read after its drop, and
-//! everything dropped exactly once. Runs are drawn from a fixed seed, so a failure repeats.
+//! Every run checks that no read is stale, no entry is lost, no value is read after it is dropped,
+//! and every value is dropped exactly once. Schedules come from a fixed seed, so failures are
+//! reproducible.
 //!
-//! Every step is taken as if it were sequentially consistent: what weak memory makes of an order that
-//! is too weak is not seen here.
+//! Execution is sequentially consistent, so these tests cannot detect a memory ordering that is too
+//! weak.
 
 mod canary;
 mod explore;

@@ -1,4 +1,4 @@
-//! Readers against everything that takes entries out and frees them.
+//! Memory safety of readers that race with every operation that unlinks and frees entries.
 
 use shuttle::thread;
 
@@ -7,8 +7,8 @@ use crate::explore::{ANN, BOB, CAT, Key, META, TAG, explore, look, store, write}
 use weft_cache_interleaved::Store;
 use weft_cache_interleaved::sync::drop_left;
 
-/// Two threads read while one does what `change` says, and one frees what it can. What is read is
-/// alive; in the end everything was dropped once. (`explore` looks after both.)
+/// Runs two readers against one thread that calls `change` and one that frees memory. `explore`
+/// checks that every value read is alive, and that every value is dropped once.
 fn readers_against(change: fn(&Store<Canary>)) {
     explore(move || {
         let store = store(|_| {});
@@ -46,7 +46,7 @@ fn a_reader_is_safe_from_a_removal() {
 
 #[test]
 fn a_reader_is_safe_from_an_eviction() {
-    // There is room for two in this part.
+    // This shard holds two entries.
     readers_against(|store| {
         for key in [BOB, CAT, ANN, BOB] {
             write(store, key, 1);
@@ -95,7 +95,7 @@ fn what_two_writers_remove_is_dropped_once() {
     });
 }
 
-/// Eight keys of one bucket: one more than it holds. In the fence they are apart.
+/// Returns eight keys of one table bucket, which has seven slots. Their fence buckets differ.
 fn crowd() -> impl Iterator<Item = Key> {
     let names: [&[u8]; 8] = [b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7"];
     let name = |(number, name): (u64, _)| Key {
@@ -108,7 +108,7 @@ fn crowd() -> impl Iterator<Item = Key> {
 #[test]
 fn what_was_stored_is_found_while_buckets_are_linked() {
     explore(|| {
-        // Eight in each of two parts: two buckets, and four to link to.
+        // Each of the two shards holds eight entries, in two primary and four overflow buckets.
         let store = store(|settings| settings.capacity = 16);
         let keys: Vec<Key> = crowd().collect();
         keys[..6].iter().for_each(|&key| write(&store, key, 1));
@@ -117,7 +117,7 @@ fn what_was_stored_is_found_while_buckets_are_linked() {
                 let (store, keys) = (&store, &keys);
                 scope.spawn(move || {
                     write(store, own, 1);
-                    assert_eq!(look(store, own), Some(1), "stored, and not found");
+                    assert_eq!(look(store, own), Some(1), "a stored entry was not found");
                     assert_eq!(look(store, keys[0]), Some(1));
                 });
             }
@@ -127,7 +127,7 @@ fn what_was_stored_is_found_while_buckets_are_linked() {
     });
 }
 
-/// Values whose drop is foreign code are dropped by the thread for that, and in no call.
+/// Destructors that run application code run on the drop thread, never inside a call.
 #[test]
 fn what_is_foreign_is_dropped_by_the_thread_for_it() {
     explore(|| {

@@ -1,4 +1,4 @@
-//! Values that come with other peers' changes, beside loads, writes and invalidations here.
+//! Pushed values that race with local loads, writes and invalidations.
 
 use shuttle::thread;
 
@@ -6,14 +6,15 @@ use crate::canary::{self, Canary};
 use crate::explore::{ANN, Source, explore, look, store};
 use weft_cache_interleaved::{EntryMeta, Store};
 
-/// From a change of the source to its arrival, and from that to the value.
+/// Scheduling points between a source change and its record's arrival, and between that and the
+/// push.
 const WAY_STEPS: usize = 4;
 
 fn versioned() -> Store<Canary> {
     store(|settings| settings.version_of = Some(Canary::version))
 }
 
-/// Another peer changes the source, and its record arrives here.
+/// Simulates a source change by another peer, and the arrival of its record.
 fn arrives(source: &Source, store: &Store<Canary>) {
     source.change(|version| {
         (0..WAY_STEPS).for_each(|_| canary::step());
@@ -33,7 +34,7 @@ fn load(source: &Source, store: &Store<Canary>) {
 
 fn nothing_older_stays(source: &Source, store: &Store<Canary>) {
     let found = look(store, ANN);
-    assert!(found.is_none_or(|found| found == source.read()), "{found:?} stays");
+    assert!(found.is_none_or(|found| found == source.read()), "stale value {found:?} remains");
     store.check_invariants();
 }
 

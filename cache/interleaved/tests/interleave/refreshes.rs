@@ -1,5 +1,5 @@
-//! What a cache that loads by itself does beside a miss: it refreshes a value that is still good, shows an expired one where a load
-//! takes too long or fails, and keeps what a source says again. Each against an invalidation.
+//! Loading-cache operations that race with an invalidation: refresh-ahead, serving an expired value
+//! when a load is slow or fails, and revalidation of an unchanged value.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use crate::canary::{self, Canary};
 use crate::explore::{ANN, META, Source, explore, look, store, write};
 use weft_cache_interleaved::{EntryMeta, Store, TimeSource};
 
-/// A store whose entries expire after an hour and stand in for new ones for another, and its clock.
+/// Returns a store with a one-hour TTL and a one-hour grace period, and its clock.
 fn with_grace() -> (Store<Canary>, Arc<AtomicU64>) {
     let now = Arc::new(AtomicU64::new(1));
     let clock = Arc::clone(&now);
@@ -25,7 +25,7 @@ fn with_grace() -> (Store<Canary>, Arc<AtomicU64>) {
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// What a caller has who would wait too long, or whose load has failed.
+/// Reads the fallback value that a caller gets when its load is slow or fails.
 fn shown(store: &Store<Canary>) -> Option<u64> {
     store.peek_stale(ANN.hash, ANN.name, |entry, _| entry.value().read())
 }
@@ -64,7 +64,11 @@ fn who_would_wait_too_long_is_shown_nothing_that_was_invalidated() {
         let ((store, now), source) = (with_grace(), Source::new());
         write(&store, ANN, 0);
         now.fetch_add(HOUR.as_nanos() as u64 * 3 / 2, Ordering::Relaxed);
-        assert_eq!((look(&store, ANN), shown(&store)), (None, Some(0)), "in its grace");
+        assert_eq!(
+            (look(&store, ANN), shown(&store)),
+            (None, Some(0)),
+            "the entry is in its grace period"
+        );
         thread::scope(|scope| {
             scope.spawn(|| load(&store, &source, EntryMeta::default()));
             scope.spawn(|| {
@@ -88,7 +92,7 @@ fn what_a_source_says_is_unchanged_is_not_kept_after_its_change() {
         write(&store, ANN, 0);
         thread::scope(|scope| {
             scope.spawn(|| {
-                // The loader is shown what is here, once its load has begun, and finds it unchanged.
+                // After the load starts, the loader reads the cached value and finds it unchanged.
                 let ticket = store.begin_fill();
                 let here = store.peek(ANN.hash, ANN.name, |entry| entry.value().read());
                 let unchanged = here.filter(|&here| here == source.read());

@@ -1,4 +1,4 @@
-//! Entries of an earlier process, taken back while they change.
+//! Snapshot restores that race with invalidations.
 
 use shuttle::thread;
 
@@ -30,7 +30,10 @@ fn nothing_is_taken_back_that_was_invalidated_since_the_cache_was_made() {
             });
             restore(&store, old);
             let found = look(&store, ANN);
-            assert!(found.is_none_or(|found| found == source.read()), "{found:?} is back");
+            assert!(
+                found.is_none_or(|found| found == source.read()),
+                "stale value {found:?} was restored"
+            );
             store.check_invariants();
         });
     }
@@ -40,7 +43,7 @@ fn nothing_is_taken_back_that_was_invalidated_since_the_cache_was_made() {
 fn what_nobody_has_changed_is_taken_back_beside_others_of_its_bucket() {
     explore(|| {
         let store = store(|settings| settings.restores = true);
-        // As another key of the same bucket of stamps would.
+        // A different key in the same fence bucket.
         let neighbour = weft_proto::id::KeyHash(ANN.hash.0 ^ (4 << 48));
         thread::scope(|scope| {
             scope.spawn(|| store.remove(neighbour));

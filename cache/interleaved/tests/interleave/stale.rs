@@ -1,4 +1,4 @@
-//! Soft invalidations against hard ones, sweeps, and readers that keep entries in use.
+//! Soft invalidations that race with hard invalidations, sweeps and readers that extend expiry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,10 +10,10 @@ use crate::canary::Canary;
 use crate::explore::{ANN, Key, TAG, explore, look, store, write};
 use weft_cache_interleaved::{Store, TimeSource};
 
-/// Nanoseconds that pass at each look at the clock: some ticks.
+/// Nanoseconds by which each read advances the clock: a few ticks.
 const STEP: u64 = 1 << 26;
 
-/// What a reader finds that takes stale values.
+/// Reads with stale values allowed.
 fn shown(store: &Store<Canary>, key: Key) -> Option<u64> {
     store.with_stale(key.hash, key.name, |entry, _| entry.value().read())
 }
@@ -34,16 +34,16 @@ fn softened_and_removed(soften: fn(&Store<Canary>), remove: fn(&Store<Canary>)) 
         thread::scope(|scope| {
             scope.spawn(|| {
                 soften(&store);
-                assert_eq!(look(&store, ANN), None, "out of date, and found");
+                assert_eq!(look(&store, ANN), None, "a normal read returned a stale value");
                 remove(&store);
-                assert_eq!(shown(&store, ANN), None, "removed, and shown");
+                assert_eq!(shown(&store, ANN), None, "a stale read returned a removed value");
             });
             scope.spawn(|| _ = look(&store, ANN));
             scope.spawn(|| sweep(&store));
         });
         assert_eq!((look(&store, ANN), shown(&store, ANN)), (None, None));
         while !store.is_empty() {
-            sweep(&store); // after its rest
+            sweep(&store); // repeats until the pause between sweeps has elapsed
         }
         store.check_invariants();
     });

@@ -1,5 +1,5 @@
-//! Sweeps, which give memory back and let the fence forget, against invalidations that come while
-//! they are under way.
+//! Invalidations that arrive during a sweep, which reclaims memory and lets the fence forget
+//! earlier invalidations.
 
 use shuttle::thread;
 
@@ -11,7 +11,7 @@ fn sweep(store: &Store<Canary>) {
     while store.housekeep().is_zero() {}
 }
 
-/// Two threads invalidate, one of them what is in both parts of the store, while sweeps go on.
+/// Races sweeps with two invalidating threads, one of which covers entries in both table shards.
 fn sweeps_against(invalidate: fn(&Store<Canary>)) {
     explore(move || {
         let store = store(|_| {});
@@ -20,18 +20,18 @@ fn sweeps_against(invalidate: fn(&Store<Canary>)) {
         thread::scope(|scope| {
             scope.spawn(|| {
                 invalidate(&store);
-                assert_eq!(look(&store, ANN), None, "dead, and found");
-                assert_eq!(look(&store, DAN), None, "dead, and found");
+                assert_eq!(look(&store, ANN), None, "found a dead entry");
+                assert_eq!(look(&store, DAN), None, "found a dead entry");
             });
             scope.spawn(|| store.remove_prefix(b"nobody/"));
             scope.spawn(|| (0..2).for_each(|_| sweep(&store)));
         });
         assert_eq!((look(&store, ANN), look(&store, DAN)), (None, None));
         sweep(&store);
-        assert_eq!(store.len(), 0, "a sweep leaves nothing that is dead");
+        assert_eq!(store.len(), 0, "a sweep must remove all dead entries");
         assert_eq!((look(&store, ANN), look(&store, DAN)), (None, None));
         write(&store, ANN, 2);
-        assert_eq!(look(&store, ANN), Some(2), "what comes later is alive");
+        assert_eq!(look(&store, ANN), Some(2), "an entry written afterwards must be found");
         store.check_invariants();
     });
 }
@@ -49,7 +49,7 @@ fn two_prefixes_that_come_while_a_sweep_is_under_way_stay_until_the_next() {
     });
 }
 
-/// Only one pattern is told apart here: the other one counts as its prefix.
+/// This build allows only one pending pattern, so the second is widened to its prefix.
 #[test]
 fn two_patterns_that_come_while_a_sweep_is_under_way_stay_until_the_next() {
     sweeps_against(|store| {
@@ -89,7 +89,7 @@ fn a_load_is_refused_though_its_prefix_is_no_longer_remembered() {
             scope.spawn(|| {
                 source.change(|_| store.remove_prefix(b"user/"));
                 sweep(&store);
-                // Two are remembered.
+                // Only two prefixes are kept.
                 store.remove_prefix(b"nobody/");
                 store.remove_prefix(b"nowhere/");
             });
@@ -107,7 +107,7 @@ fn a_load_is_refused_though_its_pattern_is_no_longer_remembered() {
             scope.spawn(|| (0..2).for_each(|_| source.look_or_load(&store, ANN)));
             scope.spawn(|| {
                 source.change(|_| store.remove_pattern(&Pattern::new(b"user/*").unwrap()));
-                // Two are remembered.
+                // Only two patterns are kept.
                 for other in ["nobody/*", "nowhere/*"] {
                     sweep(&store);
                     store.remove_pattern(&Pattern::new(other.as_bytes()).unwrap());
@@ -121,7 +121,7 @@ fn a_load_is_refused_though_its_pattern_is_no_longer_remembered() {
 
 #[test]
 fn a_prefix_covers_its_entries_before_a_sweep_knows_of_it() {
-    // It takes two stops at the right places, of which one is a single step wide.
+    // A failure needs two well-placed preemptions, one of them in a window of a single step.
     explore_for_long(|| {
         let store = store(|settings| settings.capacity = 1);
         store.remove_prefix(b"nobody/"); // so that a sweep is due
@@ -129,10 +129,10 @@ fn a_prefix_covers_its_entries_before_a_sweep_knows_of_it() {
         thread::scope(|scope| {
             scope.spawn(|| {
                 store.remove_prefix(b"user/");
-                assert_eq!(look(&store, ANN), None, "dead, and found");
+                assert_eq!(look(&store, ANN), None, "found a dead entry");
             });
             scope.spawn(|| _ = store.housekeep());
         });
-        assert_eq!(look(&store, ANN), None, "dead, and found");
+        assert_eq!(look(&store, ANN), None, "found a dead entry");
     });
 }

@@ -1,4 +1,4 @@
-//! Writers of one key, whose changes the source takes in another order than the one they end in.
+//! Concurrent writes to one key that reach the source in a different order than they complete.
 
 use shuttle::thread;
 
@@ -6,10 +6,10 @@ use crate::canary::{self, Canary};
 use crate::explore::{ANN, BOB, Source, end, explore, look, store, write};
 use weft_cache_interleaved::Store;
 
-/// From a change of the source to the end of its write.
+/// Scheduling points between a source change and the completion of its write.
 const COMMIT_STEPS: usize = 4;
 
-/// Begins a write, changes the source, and ends the write some time later.
+/// Begins a write, changes the source, and completes the write after a delay.
 fn change(source: &Source, store: &Store<Canary>) {
     let begun = store.begin_fill();
     source.change(|version| {
@@ -31,7 +31,7 @@ fn of_writers_in_any_order_no_older_value_stays() {
             }
         });
         let found = look(&store, ANN);
-        assert!(found.is_none_or(|found| found == source.read()), "{found:?} stays");
+        assert!(found.is_none_or(|found| found == source.read()), "stale value {found:?} remains");
         store.check_invariants();
     });
 }
@@ -47,7 +47,7 @@ fn of_writers_and_loads_in_any_order_no_older_value_stays() {
             scope.spawn(|| (0..2).for_each(|_| source.look_or_load(&store, ANN)));
         });
         let found = look(&store, ANN);
-        assert!(found.is_none_or(|found| found == source.read()), "{found:?} stays");
+        assert!(found.is_none_or(|found| found == source.read()), "stale value {found:?} remains");
         store.check_invariants();
     });
 }
@@ -59,7 +59,7 @@ fn a_write_that_nobody_invalidates_is_found() {
         thread::scope(|scope| {
             scope.spawn(|| {
                 write(&store, ANN, 1);
-                assert_eq!(look(&store, ANN), Some(1), "lost beside a neighbour");
+                assert_eq!(look(&store, ANN), Some(1), "an unrelated operation removed the entry");
             });
             scope.spawn(|| {
                 write(&store, BOB, 1);
