@@ -1,5 +1,6 @@
 #!/bin/sh
-# Provisions a Vagrant machine: installs weft.service, writes its configuration and key, and starts it.
+# Provisions a Vagrant machine: installs weft.service, writes its configuration and key, and starts
+# the agent.
 #
 # Required variables: NAME, REGION, BIND, GROUP (multicast), SEEDS (a TOML array) and KEY.
 # A gateway also needs GATEWAY (its listen address) and LINK (REGION=HOST:PORT of a remote gateway).

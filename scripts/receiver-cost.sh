@@ -6,8 +6,9 @@
 #
 # Runs a deterministic weft-sim scenario under valgrind's callgrind: one record per millisecond,
 # each in its own packet, for a key that the receiver has cached. The count covers all of the
-# receiver's protocol work: opening and validating the packet, appending to the record log, evicting
-# the oldest record, applying, and running due timers. It excludes system calls, clocks and watchers.
+# receiver's protocol work: verifying and decoding the packet, appending to the repair log, evicting
+# the oldest record, applying, and running due timers. It excludes system calls, clocks and
+# watchers.
 #
 # Exit codes: 0 within the limit, 1 above the limit, 2 invalid argument or missing tool.
 set -euo pipefail

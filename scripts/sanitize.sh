@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the cache tests under AddressSanitizer: the multi-threaded unit tests and the randomised
-# interleavings of cache/interleaved/tests. The cache is the only Weft code that manages memory manually.
+# interleavings of cache/interleaved/tests. The cache is the only Weft code that manages memory
+# manually.
 #
 #   scripts/sanitize.sh
 #

@@ -22,34 +22,34 @@ use crate::stats;
 use crate::sys::{self, BATCH_MAX, DATAGRAM_BYTES_MAX, DatagramBatch};
 use crate::task::Quantiles;
 
-/// The hidden subcommand that makes this program a receiver of the floor.
+/// Hidden subcommand that runs a baseline receiver.
 pub(crate) const CHILD_COMMAND: &str = "floor-child";
-/// A datagram with one small record and its headers.
+/// Size of a datagram with one small record and its headers.
 const PAYLOAD_BYTES: usize = 64;
 const PAYLOAD_BYTES_U16: u16 = 64;
 const _: () = assert!(PAYLOAD_BYTES == PAYLOAD_BYTES_U16 as usize);
-/// The pace at which the fan-out is measured, per second.
+/// Datagrams per second when measuring fan-out latency.
 const FANOUT_RATE: u64 = 1_000;
-/// Longest wait for a datagram: more means that the sender is done or gone.
+/// A receiver that gets no datagram for this long assumes that the sender has stopped.
 const SILENCE: Duration = Duration::from_secs(1);
-/// A first byte that says: no more.
+/// First byte of the datagram that ends a measurement.
 const END_MARK: u8 = 0xff;
 
-/// The figures.
+/// Results of the raw UDP baseline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Floor {
-    /// From before the `sendmmsg` to after the `recv`, over all receivers.
+    /// Latency from before `sendmmsg` to after `recv`, over all receivers.
     pub(crate) fanout_us: Quantiles,
-    /// Datagrams a second from one thread, 64 bytes each, 64 in a call.
+    /// Send rate of one thread, with 64 datagrams of 64 bytes per call.
     pub(crate) sendmmsg_packets_per_second: f64,
-    /// The same with segmentation offload; none when the kernel has none.
+    /// Send rate with segmentation offload, or `None` if the kernel does not support it.
     pub(crate) gso_packets_per_second: Option<f64>,
-    /// The longest datagram anything here sends: an Ethernet frame without the headers.
+    /// Largest payload that any benchmark sends: an Ethernet frame minus the headers.
     pub(crate) max_payload: usize,
 }
 
 impl Floor {
-    /// The median of each figure.
+    /// Returns the median of each measurement.
     #[must_use]
     pub(crate) fn median(rounds: &[Self]) -> Self {
         let of =
@@ -67,10 +67,7 @@ impl Floor {
     }
 }
 
-/// Measures for about twice `time`.
-///
-/// # Errors
-/// When a process or socket can't be had.
+/// Measures fan-out latency and then send rates, each for about `duration`.
 pub(crate) fn measure(
     receivers: usize,
     time: Duration,
@@ -89,11 +86,11 @@ pub(crate) fn measure(
     })
 }
 
-/// A receiving process.
+/// A receiver process.
 struct Drain {
     address: SocketAddrV4,
     output: BufReader<process::ChildStdout>,
-    /// Its end ends the process.
+    /// The process exits when this pipe closes.
     _stdin: ChildStdin,
     _process: Process,
 }
@@ -122,7 +119,7 @@ fn drains(count: usize) -> anyhow::Result<Vec<Drain>> {
 const DRAIN: &str = "drain";
 const LISTEN: &str = "listen";
 
-/// The sender has the first host, the receivers those after it.
+/// Measures fan-out latency. The sender runs on host 0 and the receivers on the following hosts.
 fn fanout(
     receivers: usize,
     time: Duration,
@@ -134,7 +131,7 @@ fn fanout(
     let to: Vec<SocketAddrV4> = drains.iter().map(|drain| drain.address).collect();
     let socket = network::at(host(0), || UdpSocket::bind((address_of(host(0)), 0)))?;
     let count = FANOUT_RATE * time.as_millis().try_into().unwrap_or(u64::MAX) / 1_000;
-    // A thread of its own: its timers are precise, the coordinator's stay as they are.
+    // A separate thread enables precise timers without affecting the coordinator's.
     thread::scope(|scope| scope.spawn(|| send_paced(&socket, &to, count)).join())
         .map_err(|_| anyhow::anyhow!("the pacing thread panicked"))??;
     let mut latency = stats::histogram();
@@ -149,7 +146,7 @@ fn fanout(
     Ok(stats::quantiles_us(&latency))
 }
 
-/// A floor of which half was lost would be none.
+/// Rejects a measurement that lost more than half of its datagrams.
 fn check_complete(latency: &Histogram<u64>, sent: u64) -> anyhow::Result<()> {
     if latency.len() < sent / 2 {
         bail!("only {} of {sent} raw UDP baseline datagrams arrived", latency.len());
@@ -171,7 +168,7 @@ fn send_paced(socket: &UdpSocket, to: &[SocketAddrV4], count: u64) -> io::Result
     sys::send_to_all(socket, to, &payload).map(drop)
 }
 
-/// Counts how many datagrams a second `send` gets rid of.
+/// Calls `send` repeatedly and returns the datagrams sent per second.
 fn rate(time: Duration, mut send: impl FnMut() -> io::Result<usize>) -> io::Result<f64> {
     let start = sys::monotonic_nanos();
     let mut sent = 0;
@@ -205,10 +202,7 @@ fn flood_segmented(to: &[SocketAddrV4], time: Duration) -> io::Result<Option<f64
     .map(Some)
 }
 
-/// A receiver: prints its port, then receives until its stdin ends or it is told the end.
-///
-/// # Errors
-/// When its socket fails.
+/// Runs a receiver: prints its port, then receives until stdin closes or the end marker arrives.
 pub(crate) fn child(mode: &str, ip: Ipv4Addr) -> anyhow::Result<()> {
     thread::spawn(|| {
         io::stdin().lock().read_to_end(&mut Vec::new()).ok();

@@ -6,19 +6,15 @@
 use hdrhistogram::Histogram;
 use weft_plot::{Canvas, Layout};
 
-/// One system's line.
+/// The latency distribution of one system.
 pub(crate) struct Line {
-    /// The system's name.
     pub(crate) name: String,
-    /// Nanoseconds.
     pub(crate) latency_ns: Histogram<u64>,
 }
 
-/// One rate's lines.
+/// The results of all systems at one rate.
 pub(crate) struct Panel {
-    /// What was measured.
     pub(crate) title: String,
-    /// How each system did.
     pub(crate) lines: Vec<Line>,
 }
 
@@ -31,7 +27,7 @@ const LAYOUT: Layout = Layout {
     bottom: 280.0,
     legend: 624.0,
 };
-/// Marks across; the last is where the plot ends: beyond it single records decide.
+/// Ticks of the x axis. The plot ends at the last one, because single records dominate beyond it.
 const SHARES: [(f64, &str); 6] = [
     (0.0, "0 %"),
     (0.5, "50 %"),
@@ -43,18 +39,18 @@ const SHARES: [(f64, &str); 6] = [
 /// Points per line: one for every two or three pixels.
 const POINTS: u32 = 200;
 
-/// How far across a share of records is, in decades of what is left above it.
+/// Returns a quantile's x position as its number of nines: 1 for 0.9, 2 for 0.99.
 fn across(share: f64) -> f64 {
     -(1.0 - share).log10()
 }
 
-/// The whole picture.
+/// Renders the panels as an SVG document.
 #[must_use]
 pub(crate) fn svg(panels: &[Panel]) -> String {
     LAYOUT.render(panels, draw)
 }
 
-/// Whole decades of microseconds that hold all lines.
+/// Returns the powers of ten, in microseconds, that enclose all lines.
 fn decades(panel: &Panel) -> (i32, i32) {
     let measured = || panel.lines.iter().filter(|line| !line.latency_ns.is_empty());
     let decade = |nanos: u64| (nanos.max(1) as f64 / 1_000.0).log10();
@@ -66,7 +62,7 @@ fn decades(panel: &Panel) -> (i32, i32) {
     if low > high {
         return (0, 1);
     }
-    // Latencies of nanoseconds to hours are some 13 decades: far inside the type.
+    // Nanoseconds to hours span about 13 decades, so the casts cannot overflow.
     let (low, high) = (low.floor() as i32, high.ceil() as i32);
     (low, high.max(low + 1))
 }
@@ -98,7 +94,7 @@ fn draw(canvas: &mut Canvas<'_>, panel: &Panel) {
     }
 }
 
-/// `10^decade` microseconds in the unit that suits it.
+/// Formats `10^decade` microseconds in a suitable unit.
 fn micros(decade: i32) -> String {
     let (power, unit) = match decade {
         ..0 => (decade + 3, "ns"),
@@ -119,7 +115,7 @@ mod tests {
     #[test]
     fn pictures_are_well_formed_whatever_is_in_them() {
         let mut full = histogram();
-        (1..10_000).for_each(|value| full.record(value * 1_000).expect("in range"));
+        (1..10_000).for_each(|value| full.record(value * 1_000).expect("value should be in range"));
         let line = |name: &str, latency_ns: &Histogram<u64>| Line {
             name: name.into(),
             latency_ns: latency_ns.clone(),

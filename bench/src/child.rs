@@ -21,15 +21,12 @@ use crate::system::{self, Applied, Publisher, Stop};
 use crate::task::{ChildReport, Event, Order, Role, Task, say};
 use crate::{stats, sys};
 
-/// Exit code of a child whose coordinator is gone; nobody reads it.
+/// Exit code of a child whose coordinator has exited. Nothing reads it.
 const ORPHANED: i32 = 3;
-/// Orders that may wait: a child gets two in its life.
+/// Capacity of the instruction channel. A child receives only two instructions.
 const ORDERS_MAX: usize = 2;
 
-/// Does the task. Errors are told to the coordinator too.
-///
-/// # Errors
-/// When the system can't be reached or fails, or the journal can't be written.
+/// Runs the task, and reports any error to the coordinator as well as returning it.
 pub(crate) fn run(task: &Task) -> anyhow::Result<()> {
     let orders = listen();
     let outcome = match task.role {
@@ -83,7 +80,7 @@ fn publish(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
     let calls = Arc::new(Calls::new(share.len()));
     say(&Event::Ready);
     wait_for(orders, Order::Go)?;
-    // A thread of its own, so that a publisher that is held up can still report.
+    // Publish on a separate thread, so that a blocked publisher can still report.
     let worker = (Arc::clone(&calls), share.clone(), task.rate);
     let publishing = thread::Builder::new().name("publish".into()).spawn(move || {
         let (calls, share, rate) = worker;
@@ -93,7 +90,8 @@ fn publish(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
         }
         publisher
     })?;
-    // The publisher lives in its thread's handle: who leaves the mesh at once may take records along.
+    // The join handle keeps the publisher alive, because leaving the mesh right after publishing
+    // could lose records.
     wait_for(orders, Order::Finish)?;
     let hasher = keys::hasher();
     let calls = calls.stop();
@@ -111,14 +109,14 @@ fn publish(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One publish call, in nanoseconds.
+/// Start time and duration of one publish call, in nanoseconds.
 #[derive(Clone, Copy)]
 struct Call {
     started: u64,
     took: u64,
 }
 
-/// The publish calls so far, written by the thread that makes them, read by the one that reports.
+/// Timings of publish calls, written by the publishing thread and read by the reporting thread.
 struct Calls {
     started: Vec<AtomicU64>,
     took: Vec<AtomicU64>,
@@ -127,7 +125,7 @@ struct Calls {
 }
 
 impl Calls {
-    /// Room for `count` calls, already backed by memory so that no page fault is measured.
+    /// Preallocates and touches space for `count` calls, so that page faults are not measured.
     fn new(count: usize) -> Self {
         let room = || (0..count).map(|_| AtomicU64::new(1)).collect();
         Self { started: room(), took: room(), done: 0.into(), stopped: false.into() }
@@ -136,15 +134,16 @@ impl Calls {
     fn note(&self, index: usize, start: u64, end: u64) {
         self.started[index].store(start, Relaxed);
         self.took[index].store(end - start, Relaxed);
-        // Release: whoever reads this count (in `stop`) sees the calls it counts.
+        // Release: pairs with the load in `stop`, which must see the timings that this count
+        // covers.
         self.done.store(index + 1, Release);
     }
 
-    /// Stops the publisher before its next call; returns the calls that have returned.
+    /// Stops the publisher before its next call, and returns the calls that have completed.
     fn stop(&self) -> Vec<Call> {
-        // Relaxed: a flag on its own, nothing is published with it.
+        // Relaxed: the flag does not publish any other data.
         self.stopped.store(true, Relaxed);
-        // Acquire: pairs with `note`.
+        // Acquire: pairs with the store in `record`.
         let done = self.done.load(Acquire);
         let calls = self.started.iter().zip(&self.took).take(done);
         calls
@@ -177,7 +176,7 @@ fn publish_share(
         if rate > 0 {
             publisher.flush()?;
         }
-        // At full speed the end of one call is the start of the next: one clock reading each.
+        // At full speed, one call's end is the next one's start, which saves a clock read.
         let end = sys::monotonic_nanos();
         calls.note(index, now, end);
         now = end;

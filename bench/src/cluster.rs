@@ -1,7 +1,7 @@
 //! One verified run of one system with N processes and K keys.
 //!
-//! A [`RunSpec`] produces [`Figures`] and a latency histogram. The run starts the server and the
-//! children, waits until they are ready, samples the receivers' counters and starts publishing.
+//! A [`RunSpec`] produces [`Measurements`] and a latency histogram. The run starts the server and
+//! the children, waits until they are ready, samples the receivers' counters and starts publishing.
 //! After completion or a timeout it waits briefly to catch duplicates, then compares the journals.
 
 use std::net::SocketAddr;
@@ -21,46 +21,42 @@ use crate::stats;
 use crate::sys;
 use crate::task::{ChildReport, Event, Order, Quantiles, Role, System, Task, Wire};
 
-/// Connecting, and filling a cache with a million keys, takes a few seconds on a busy machine.
+/// Connecting and filling a cache with a million keys takes a few seconds on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to listen for what should not come: duplicates follow their first copy within some
-/// round trips.
+/// Time to wait for duplicates, which arrive within a few round trips of the original.
 const SETTLE: Duration = Duration::from_millis(200);
 
-/// Longer than any way between two regions, there and back.
+/// Longer than any round trip between two regions.
 const JOINED: Duration = Duration::from_secs(1);
 
-/// What to measure.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunSpec {
-    /// Processes, without servers.
+    /// Number of processes, excluding servers.
     pub(crate) peers: usize,
-    /// How many of them publish; the others receive.
+    /// Number of publishing processes. The others are receivers.
     pub(crate) publishers: usize,
-    /// Keys, each published once.
+    /// Number of keys. Each is published once.
     pub(crate) records: usize,
-    /// Records a second, all publishers together; 0 for full speed.
+    /// Records per second over all publishers, or 0 for full speed.
     pub(crate) rate: u64,
-    /// Decides the keys.
+    /// Seed for generating the keys.
     pub(crate) seed: u64,
-    /// After this the run counts what is missing as lost.
+    /// Records still missing after this time count as lost.
     pub(crate) timeout: Duration,
 }
 
-/// What one run gave.
+/// The results of one run.
 pub(crate) struct Outcome {
-    /// The numbers.
     pub(crate) figures: Figures,
-    /// Publish to application, nanoseconds, one per record and receiver.
+    /// Publish-to-apply latency, with one sample per record and receiver.
     pub(crate) latency_ns: Histogram<u64>,
 }
 
-/// Does one run in `directory`, which must exist; files of an earlier run are overwritten. In a network
-/// servers, or gateways, have the two hosts after the last peer's.
+/// Performs one run, overwriting any earlier run's files in the existing `directory`. On a
+/// simulated network, servers or gateways use the two hosts after the last peer's.
 ///
-/// # Errors
-/// When a process can't be started or fails, or the user wants to stop. Records that are missing
-/// when time is up are no error: they are in the figures.
+/// Records that are missing at the timeout are counted in the results and are not an error.
 pub(crate) fn run(
     spec: &RunSpec,
     system: System,
@@ -100,7 +96,7 @@ pub(crate) fn run(
     fleet.wait(receivers + gateways, ready, |_, event| *event == Event::Armed)?;
 
     if system.has_regions() {
-        // Word of who receives is still on its way from region to region.
+        // Wait for the subscriptions to propagate between the regions.
         thread::sleep(JOINED);
     }
     let mut pids = fleet.pids();
@@ -129,7 +125,8 @@ pub(crate) fn run(
     Ok(outcome)
 }
 
-/// The region of each process, and of the two hosts after theirs: publishers are in one, receivers in the other.
+/// Returns the region of each process and of the two server or gateway hosts. Publishers are in
+/// region 0 and receivers in region 1.
 fn regions(spec: &RunSpec, system: System) -> Vec<usize> {
     if !system.has_regions() {
         return Vec::new();
@@ -137,7 +134,7 @@ fn regions(spec: &RunSpec, system: System) -> Vec<usize> {
     (0..spec.peers).map(|peer| usize::from(peer >= spec.publishers)).chain([0, 1]).collect()
 }
 
-/// One for each region.
+/// Returns a gateway task for each region.
 fn gateways(spec: &RunSpec, like: &Task, link: SocketAddr) -> [Task; 2] {
     [0, 1].map(|region| Task {
         role: Role::Idle,
@@ -176,7 +173,7 @@ fn tasks(spec: &RunSpec, system: System, addresses: &[SocketAddr], directory: &P
         .collect()
 }
 
-/// Each publisher's part of the rate; a pace never becomes "full speed" by division.
+/// Divides the rate among the publishers. A nonzero rate never rounds down to 0 (full speed).
 fn pace(rate: u64, publishers: usize) -> u64 {
     if rate == 0 { 0 } else { (rate / publishers as u64).max(1) }
 }
@@ -185,7 +182,7 @@ fn cpu_nanos(pids: &[u32]) -> u64 {
     pids.iter().filter_map(|&pid| sys::cpu_nanos(pid)).sum()
 }
 
-/// Figures are shown with at most seven digits, of which a double has more than enough.
+/// Reports show at most seven digits, so an `f64` is precise enough.
 fn nanos_to_seconds(nanos: u64) -> f64 {
     Duration::from_nanos(nanos).as_secs_f64()
 }
@@ -229,7 +226,7 @@ fn assess(
     figures.publishers = spec.publishers;
     figures.records = published.len() as u64;
     figures.unpublished = (spec.records - published.len()) as u64;
-    // A key that was applied and is still there was never removed: the run would be void.
+    // An applied key that is still cached was never removed, which would invalidate the run.
     if figures.left_in_caches > figures.lost + figures.unpublished * receivers {
         bail!("a receiver still caches keys that it reported as invalidated");
     }
@@ -272,7 +269,7 @@ mod tests {
 
     #[test]
     fn journals_become_figures() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().expect("create temporary directory");
         let spec = RunSpec { peers: 3, publishers: 1, records: 2, ..spec() };
         let tasks = tasks(&spec, System::Weft, &[], directory.path());
         let entries = |pairs: &[(u64, u64)]| -> Vec<Entry> {
@@ -283,12 +280,12 @@ mod tests {
             &[(3, 500_002_000), (7, 11_000)],
             &[(7, 21_000)],
         ]) {
-            journal::save(&task.journal, &entries(pairs)).expect("written");
+            journal::save(&task.journal, &entries(pairs)).expect("save journal");
         }
         let wire = Wire { bytes_in: 10, packets_in: 1, bytes_out: 4, packets_out: 1 };
         let report = |left| ChildReport { wire: Some(wire), left, publish_ns: None };
         let outcome = assess(&spec, &tasks, &[report(0), report(0), report(1)], 0.5);
-        let outcome = outcome.expect("figures");
+        let outcome = outcome.expect("evaluation should succeed");
         let figures = outcome.figures;
         assert_eq!((figures.records, figures.lost, figures.untold), (2, 1, 0));
         assert_eq!(figures.lacking, [Lacking { receiver: 2, records: 1 }]);
@@ -296,6 +293,6 @@ mod tests {
         assert!((figures.seconds - 0.500_001).abs() < 1e-9);
         assert_eq!(outcome.latency_ns.len(), 3);
         let kept = assess(&spec, &tasks, &[report(0), report(1), report(1)], 0.5);
-        assert!(kept.is_err(), "a receiver applied all and kept a key");
+        assert!(kept.is_err(), "an applied key that is still cached should fail the run");
     }
 }

@@ -17,28 +17,26 @@ use crate::network::{Host, Network};
 use crate::sys;
 use crate::task::{ChildReport, Event, Order, Role, Task};
 
-/// The hidden subcommand that makes this program a child.
+/// Hidden subcommand that runs a child process.
 pub(crate) const CHILD_COMMAND: &str = "child";
-/// Events that may wait for the coordinator: each child says four things in its life; more than
-/// this makes its reader wait, which nothing measured depends on.
+/// Capacity of the event channel. Each child sends four events. A full channel blocks only the
+/// reader threads, which does not affect measurements.
 const EVENTS_MAX: usize = 64;
-/// How often a wait looks whether the user wants to stop.
+/// Interval between checks for an interrupt while waiting.
 const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
-/// From the end of stdin to the kill: a child that still writes its journal gets this long.
+/// Grace period between closing a child's stdin and killing it, in case it is still writing its
+/// journal.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// Writing a journal of a million records takes well under a second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A process that does not outlive its handle.
+/// A child process that is killed when dropped.
 pub(crate) struct Process {
     child: Child,
 }
 
 impl Process {
-    /// Starts it, on a host if one is given.
-    ///
-    /// # Errors
-    /// When the program can't be started.
+    /// Spawns `command`, on a simulated host if one is given.
     pub(crate) fn start(command: &mut Command, host: Option<&Host>) -> anyhow::Result<Self> {
         sys::end_with_parent(command);
         if let Some(host) = host {
@@ -50,22 +48,20 @@ impl Process {
         Ok(Self { child })
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     #[must_use]
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Both ends of the conversation with a child of [`own_command`]; once.
-    ///
-    /// # Errors
-    /// When they were taken before.
+    /// Takes the stdin and stdout pipes of a process created by [`self_command`]. Fails if called
+    /// twice.
     pub(crate) fn take_pipes(&mut self) -> anyhow::Result<(ChildStdin, ChildStdout)> {
         let pipes = self.child.stdin.take().zip(self.child.stdout.take());
         pipes.context("the child process has no stdin or stdout pipe")
     }
 
-    /// Whether it has ended by itself.
+    /// Returns whether the process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
@@ -78,10 +74,7 @@ impl Drop for Process {
     }
 }
 
-/// A command that runs this program again.
-///
-/// # Errors
-/// When the system does not know where this program is.
+/// Returns a command that runs the current executable with piped stdin and stdout.
 pub(crate) fn own_command(arguments: &[&str]) -> anyhow::Result<Command> {
     let mut command =
         Command::new(env::current_exe().context("cannot locate the current executable")?);
@@ -92,21 +85,18 @@ pub(crate) fn own_command(arguments: &[&str]) -> anyhow::Result<Command> {
 struct Peer {
     role: Role,
     process: Process,
-    /// `None` once it was told to end.
+    /// `None` once closed, which makes the child exit.
     stdin: Option<ChildStdin>,
 }
 
-/// All children of a run.
+/// All child processes of a run.
 pub(crate) struct Fleet {
     peers: Vec<Peer>,
     events: Receiver<(usize, Event)>,
 }
 
 impl Fleet {
-    /// Starts one child per task, in order; each on its own host if there is a network.
-    ///
-    /// # Errors
-    /// When a process can't be started.
+    /// Starts one child per task, in order. With a simulated network, each runs on its own host.
     pub(crate) fn start(tasks: &[Task], network: Option<&Network>) -> anyhow::Result<Self> {
         let (sender, events) = mpsc::sync_channel(EVENTS_MAX);
         let host = |task: &Task| network.map(|network| network.host(task.index));
@@ -115,22 +105,19 @@ impl Fleet {
         Ok(Self { peers, events })
     }
 
-    /// Process ids of all children.
+    /// Returns the process IDs of all children.
     #[must_use]
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.peers.iter().map(|peer| peer.process.pid()).collect()
     }
 
-    /// How many children have this role.
+    /// Returns the number of children with this role.
     #[must_use]
     pub(crate) fn count(&self, role: Role) -> usize {
         self.peers.iter().filter(|peer| peer.role == role).count()
     }
 
-    /// Tells all children of a role.
-    ///
-    /// # Errors
-    /// When one does not listen any more.
+    /// Sends an instruction to all children with this role.
     pub(crate) fn tell(&mut self, role: Role, order: Order) -> anyhow::Result<()> {
         let listening = self.peers.iter_mut().filter(|peer| peer.role == role);
         for stdin in listening.filter_map(|peer| peer.stdin.as_mut()) {
@@ -139,10 +126,10 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until `count` events have passed `wanted`; `false` when `deadline` came first.
+    /// Waits for `count` events that match `predicate`. Returns `false` if the deadline passes
+    /// first.
     ///
-    /// # Errors
-    /// When a child fails or ends, or the user wants to stop.
+    /// Fails if a child fails or exits, or on an interrupt.
     pub(crate) fn wait(
         &self,
         count: usize,
@@ -169,10 +156,7 @@ impl Fleet {
         Ok(true)
     }
 
-    /// Tells all children to finish and collects their reports, in order.
-    ///
-    /// # Errors
-    /// When one fails or does not report in time.
+    /// Instructs all children to finish, and returns their reports in task order.
     pub(crate) fn finish(&mut self) -> anyhow::Result<Vec<ChildReport>> {
         for role in [Role::Publisher, Role::Receiver, Role::Idle] {
             self.tell(role, Order::Finish)?;

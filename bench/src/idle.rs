@@ -12,40 +12,36 @@ use crate::machine::Machine;
 use crate::task::{Event, Order, Role, System, Task, Wire};
 use crate::{machine, server, sys};
 
-/// How long the members may take to find each other.
+/// Time allowed for the members to discover each other.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Joining is work; what is measured begins after it.
+/// Delay before measuring, to exclude the cost of joining.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How often the wait looks whether the user wants to stop.
+/// Interval between checks for an interrupt while sleeping.
 const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
 
-/// What an idle mesh costs.
+/// Traffic and CPU usage of an idle mesh.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Idle {
-    /// Members.
+    /// Number of members.
     pub(crate) peers: usize,
-    /// How long it was watched.
+    /// Duration of the measurement.
     pub(crate) seconds: f64,
-    /// Bytes sent per second by the member that sent most, IP and UDP headers included.
+    /// Bytes sent per second by the busiest member, including IP and UDP headers.
     pub(crate) bytes_per_second_max: f64,
-    /// The mean over all members.
+    /// Bytes sent per second, averaged over all members.
     pub(crate) bytes_per_second: f64,
-    /// Packets sent per second and member.
+    /// Packets sent per second, averaged over all members.
     pub(crate) packets_per_second: f64,
-    /// Share of one core, in percent, of the member that used most.
+    /// CPU usage of the busiest member, as a percentage of one core.
     pub(crate) cpu_percent_max: f64,
-    /// The mean over all members.
+    /// CPU usage, averaged over all members.
     pub(crate) cpu_percent: f64,
-    /// Where.
     pub(crate) machine: Machine,
     /// The commit this was built from, if known.
     pub(crate) commit: Option<String>,
 }
 
-/// Watches a mesh of `peers` for `time`.
-///
-/// # Errors
-/// When a member fails or the user wants to stop.
+/// Starts a mesh of `peers` members and measures it for `duration`.
 pub(crate) fn measure(peers: usize, time: Duration) -> anyhow::Result<Idle> {
     let addresses = server::free_udp_addresses(peers)?;
     let tasks: Vec<Task> = (0..peers)
@@ -103,7 +99,7 @@ pub(crate) fn measure(peers: usize, time: Duration) -> anyhow::Result<Idle> {
 }
 
 impl Idle {
-    /// For people.
+    /// Renders the results as a human-readable table.
     #[must_use]
     pub(crate) fn table(&self) -> String {
         format!(

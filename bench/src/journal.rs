@@ -10,21 +10,18 @@ use std::path::Path;
 
 use hdrhistogram::Histogram;
 
-/// One record seen by one process.
+/// A record that one process published or applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Entry {
     /// The key's hash.
     pub(crate) hash: u64,
-    /// When, in nanoseconds on the monotonic clock.
+    /// Time of the event, in nanoseconds on the monotonic clock.
     pub(crate) at: u64,
 }
 
 const ENTRY_BYTES: usize = 16;
 
-/// Writes entries to a file, 16 bytes each.
-///
-/// # Errors
-/// When the file can't be written.
+/// Writes `entries` to a file, 16 bytes each.
 pub(crate) fn save(path: &Path, entries: &[Entry]) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(entries.len() * ENTRY_BYTES);
     for entry in entries {
@@ -34,10 +31,7 @@ pub(crate) fn save(path: &Path, entries: &[Entry]) -> io::Result<()> {
     fs::write(path, bytes)
 }
 
-/// Reads what [`save`] wrote.
-///
-/// # Errors
-/// When the file can't be read or is not whole.
+/// Reads a file written by [`save`].
 pub(crate) fn load(path: &Path) -> io::Result<Vec<Entry>> {
     let bytes = fs::read(path)?;
     let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
@@ -56,30 +50,29 @@ pub(crate) fn load(path: &Path) -> io::Result<Vec<Entry>> {
         .collect())
 }
 
-/// What one receiver has against what was published.
+/// The difference between one receiver's journal and the published records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Difference {
-    /// Published, never applied.
+    /// Records that were published but not applied.
     pub(crate) lost: u64,
-    /// Applied again: every time after the first.
+    /// Applications of a record after its first.
     pub(crate) duplicates: u64,
-    /// Applied, never published.
+    /// Records that were applied but not published.
     pub(crate) extra: u64,
-    /// When the last of the published records was applied.
+    /// Time at which the last published record was applied.
     pub(crate) last_at: u64,
 }
 
-/// Compares one receiver's journal with the publishers', and adds each record's latency.
+/// Compares one receiver's journal with the publishers', and records each latency in `latency_ns`.
 ///
-/// `published` must be sorted; `applied` is sorted here. A record applied twice counts with its
-/// first time.
-/// A latency beyond the histogram's greatest counts as that.
+/// `published` must be sorted, and `applied` is sorted in place. The latency of a duplicated record
+/// is that of its first application. Latencies above the histogram's maximum are clamped.
 pub(crate) fn compare(
     published: &[Entry],
     applied: &mut [Entry],
     latency_ns: &mut Histogram<u64>,
 ) -> Difference {
-    debug_assert!(published.is_sorted(), "published entries come sorted");
+    debug_assert!(published.is_sorted(), "published entries must be sorted");
     applied.sort_unstable();
     let mut difference = Difference::default();
     let mut next = 0;
@@ -143,12 +136,12 @@ mod tests {
 
     #[test]
     fn a_journal_comes_back_as_written() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().expect("create temporary directory");
         let path = directory.path().join("journal");
         let written = entries(&[(u64::MAX, 1), (0x0102_0304_0506_0708, u64::MAX)]);
-        save(&path, &written).expect("written");
-        assert_eq!(load(&path).expect("read"), written);
-        fs::write(&path, [0; 17]).expect("written");
+        save(&path, &written).expect("save journal");
+        assert_eq!(load(&path).expect("load journal"), written);
+        fs::write(&path, [0; 17]).expect("write file");
         assert!(load(&path).is_err());
     }
 }

@@ -5,24 +5,23 @@
 
 use weft_proto::id::{ClusterName, KeyHasher};
 
-/// Bytes in a key: what `user:` and ten digits take, the length all our peers were measured with.
+/// Length of `user:` plus ten digits, the key size at which the compared systems were measured.
 pub(crate) const KEY_BYTES: usize = 15;
 
-/// One key.
 pub(crate) type Key = [u8; KEY_BYTES];
 
-/// The mesh's name; it decides the hash function.
+/// The cluster name, which determines the hash function.
 pub(crate) const CLUSTER: &str = "weft-bench";
-/// The namespace, the subject and the channel: equally long for every system.
+/// The Weft namespace, NATS subject and Redis channel, so that its length is the same for all.
 pub(crate) const NAMESPACE: &str = "bench";
 
-/// 64 printable characters, so that six random bits make one.
+/// 64 printable characters, so that each encodes six random bits.
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const CHARACTER_BITS: u32 = 6;
-/// Characters taken from one 64-bit number.
+/// Characters generated from one 64-bit random number.
 const CHARACTERS_PER_WORD: usize = 10;
 
-/// The generator splitmix64: a bijection of a counter, so its numbers never repeat within a run.
+/// The SplitMix64 generator. Its output is a bijection of a counter, so it never repeats in a run.
 pub(crate) struct SplitMix(pub(crate) u64);
 
 impl SplitMix {
@@ -35,8 +34,8 @@ impl SplitMix {
     }
 }
 
-/// `count` keys. Already 15 characters are 90 random bits: two keys alike among a million are less
-/// likely than a failure of the memory they are in, and would show as a duplicate.
+/// Generates `count` keys. Even 15 characters contain 90 random bits, so a collision among a
+/// million keys is less likely than a memory error. It would be reported as a duplicate.
 #[must_use]
 pub(crate) fn generate<const BYTES: usize>(seed: u64, count: usize) -> Vec<[u8; BYTES]> {
     let mut random = SplitMix(seed);
@@ -55,13 +54,10 @@ pub(crate) fn generate<const BYTES: usize>(seed: u64, count: usize) -> Vec<[u8; 
         .collect()
 }
 
-/// The mesh's own hash of a key, used in the journals of every system.
-///
-/// # Panics
-/// Never: the name is a constant that is valid.
+/// Returns Weft's key hasher, which the journals of every system use.
 #[must_use]
 pub(crate) fn hasher() -> KeyHasher {
-    ClusterName::new(CLUSTER).expect("invariant: a valid name").key_hasher()
+    ClusterName::new(CLUSTER).expect("invariant: the cluster name is valid").key_hasher()
 }
 
 #[cfg(test)]

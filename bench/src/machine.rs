@@ -5,18 +5,18 @@ use std::{env, fs, thread};
 
 use serde::Serialize;
 
-/// Where it was measured.
+/// The machine on which a benchmark ran.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Machine {
-    /// The processor's name.
+    /// CPU model name.
     pub(crate) cpu: String,
-    /// Cores this process may use.
+    /// Number of cores available to this process.
     pub(crate) cores: usize,
-    /// The kernel's release.
+    /// Kernel release.
     pub(crate) kernel: String,
 }
 
-/// This machine.
+/// Describes the current machine.
 #[must_use]
 pub(crate) fn describe() -> Machine {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -32,7 +32,7 @@ pub(crate) fn describe() -> Machine {
     }
 }
 
-/// The commit of the tree this was built in, marked when the tree has changes; none without git.
+/// Returns the source tree's commit, marked if the tree is dirty, or `None` if git is unavailable.
 #[must_use]
 pub(crate) fn commit() -> Option<String> {
     let output = Command::new("git")
@@ -45,7 +45,7 @@ pub(crate) fn commit() -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-/// The command line.
+/// Returns the command line, without the program's directory.
 #[must_use]
 pub(crate) fn command() -> String {
     let mut words: Vec<String> = env::args().collect();

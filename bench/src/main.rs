@@ -37,15 +37,15 @@ use clap::{Parser, Subcommand, ValueEnum};
 use crate::suite::Options;
 use crate::task::Task;
 
-/// Counts while the memory of caches is measured.
+/// Counts allocations during the cache memory benchmark.
 #[global_allocator]
 static ALLOCATOR: cache::Counting = cache::Counting;
 
-/// Something was lost.
+/// Records were lost.
 const EXIT_LOST: u8 = 1;
-/// It could not be measured.
+/// The benchmark failed to run.
 const EXIT_FAILED: u8 = 4;
-/// The user stopped it.
+/// The benchmark was interrupted by a signal.
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// Compare Weft with other systems on identical workloads.
@@ -113,11 +113,11 @@ fn main() -> ExitCode {
     }
 }
 
-/// `false` when something was lost.
+/// Runs a subcommand. Returns `false` if records were lost.
 fn run(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::Child { task } => {
-            // Errors are told to the coordinator, which says them once.
+            // The child sends its errors to the coordinator, which prints them.
             child::run(&serde_json::from_str::<Task>(&task)?).ok();
             Ok(true)
         }

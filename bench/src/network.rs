@@ -26,23 +26,23 @@ use weft_proto::rng::mix;
 use crate::task::Quantiles;
 use crate::{stats, sys};
 
-/// Hosts share the first three bytes of their addresses.
+/// The first three bytes of every host's address.
 const SUBNET: [u8; 3] = [10, 77, 1];
-/// The last byte is a host's number plus one.
+/// The last byte of an address is the host's index plus one.
 const HOSTS_MAX: usize = 250;
-/// What a host calls its way out.
+/// Name of each host's network interface.
 const INTERFACE: &str = "eth0";
-/// The longest packet that an interface takes unless told otherwise.
+/// The default MTU of an interface.
 const PACKET_BYTES_MAX: usize = 1_500;
-/// Packets that are under way at once: seconds at any pace that the switch keeps up with. More are lost, as
-/// in any switch.
+/// Maximum packets in flight per queue: several seconds' worth at any rate that the switch can
+/// sustain. Further packets are dropped, as in a real switch.
 const PACKETS_MAX: usize = 65_536;
-/// What waits for a narrow way between regions at most; more is lost, as at a router.
+/// Maximum queueing delay on a bandwidth-limited link. Further packets are dropped, as at a router.
 const WAITING_MAX: Duration = Duration::from_millis(100);
-/// How often the switch looks whether it is to stop.
+/// Interval at which an idle switch checks the stop flag.
 const STOP_CHECK: Duration = Duration::from_millis(50);
 
-/// Hosts for the processes of a run, and the switch between them.
+/// Simulated hosts and the switch that connects them.
 pub(crate) struct Network {
     hosts: Vec<Host>,
     delay: Duration,
@@ -51,48 +51,47 @@ pub(crate) struct Network {
     stop: Arc<AtomicBool>,
 }
 
-/// What the way from region to region does to packets beside taking its time.
+/// Loss and bandwidth of the link between regions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Way {
-    /// The part of the packets that is lost.
+    /// Fraction of packets to drop.
     pub(crate) loss: f64,
-    /// Megabits a second that it takes in each direction; all if `None`.
+    /// Bandwidth in each direction in Mbit/s, or `None` for unlimited.
     pub(crate) megabits: Option<u32>,
 }
 
-/// Where hosts are in two regions: packets take their time, and get lost, only between these.
+/// State of the link between two regions. With regions, only packets that cross it are delayed or
+/// dropped.
 #[derive(Default)]
 struct Regions {
-    /// By host; none where all are in one.
+    /// The region of each host. Empty if there are no regions.
     of: Vec<usize>,
     way: Way,
-    /// When the way out of each region has sent what it took, on the monotonic clock.
+    /// Monotonic time at which each region's uplink finishes sending its queued packets.
     sent_ns: [u64; 2],
     packets: u64,
     bytes: u64,
 }
 
-/// What a network is to do, and what it did.
+/// The configured delay and how accurately the switch met it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Figures {
-    /// How long a packet should take.
+    /// Configured one-way delay.
     pub(crate) delay_us: f64,
-    /// How much later it was handed over.
+    /// Extra delay added by the switch.
     pub(crate) late_us: Quantiles,
 }
 
-/// A place for processes.
+/// A simulated host: a network namespace with one address.
 pub(crate) struct Host {
-    /// Its address.
     pub(crate) ip: Ipv4Addr,
     namespace: File,
 }
 
 impl Network {
-    /// Builds `count` hosts, with this way between [regions](Self::set_regions).
+    /// Creates `count` hosts. `link` applies between [regions](Self::set_regions).
     ///
-    /// # Errors
-    /// When there are too many, this user may not, or iproute2 is missing.
+    /// Requires root and iproute2.
     pub(crate) fn new(count: usize, delay: Duration, way: Way) -> anyhow::Result<Self> {
         if count > HOSTS_MAX {
             bail!("--network supports at most {HOSTS_MAX} hosts, but this run needs {count}");
@@ -110,26 +109,26 @@ impl Network {
         Ok(Self { hosts, delay, late_ns, regions, stop })
     }
 
-    /// One of the hosts.
+    /// Returns the host with this index.
     #[must_use]
     pub(crate) fn host(&self, number: usize) -> &Host {
         &self.hosts[number]
     }
 
-    /// Puts the hosts into regions, or all into one.
+    /// Assigns each host to a region. An empty slice removes the regions.
     pub(crate) fn set_regions(&self, of: &[usize]) {
         let mut regions = self.regions.lock().unwrap_or_else(PoisonError::into_inner);
         *regions = Regions { of: of.to_vec(), way: regions.way, ..Regions::default() };
     }
 
-    /// Bytes that went from region to region since this was last asked.
+    /// Returns and resets the number of bytes sent between regions.
     #[must_use]
     pub(crate) fn take_link_bytes(&self) -> u64 {
         let mut regions = self.regions.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut regions.bytes)
     }
 
-    /// How it did since this was last asked.
+    /// Returns and resets the delay statistics.
     #[must_use]
     pub(crate) fn take_figures(&self) -> Figures {
         let mut late = self.late_ns.lock().unwrap_or_else(PoisonError::into_inner);
@@ -144,21 +143,18 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Relaxed: a flag on its own, nothing is published with it.
+        // Relaxed: the flag does not publish any other data.
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 impl Host {
-    /// Has a command run here.
+    /// Configures `command` to run on this host.
     pub(crate) fn place(&self, command: &mut Command) {
         sys::run_in_network(command, self.namespace.as_fd());
     }
 
-    /// Does something here, on a thread of its own. Sockets that it makes stay here.
-    ///
-    /// # Errors
-    /// Those of `work`, and when the host can't be entered.
+    /// Runs `work` on a new thread in this host's namespace. Sockets that it creates stay there.
     pub(crate) fn run<T: Send>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send,
@@ -170,10 +166,7 @@ impl Host {
     }
 }
 
-/// Does something at a host, or where this process is.
-///
-/// # Errors
-/// As [`Host::run`].
+/// Runs `work` on `host`, or in the current namespace if there is none.
 pub(crate) fn at<T: Send>(
     host: Option<&Host>,
     work: impl FnOnce() -> io::Result<T> + Send,
@@ -184,13 +177,13 @@ pub(crate) fn at<T: Send>(
     }
 }
 
-/// A thread that changes its network is of no other use.
+/// Runs `work` on a temporary thread, because a thread that changes its namespace cannot be reused.
 fn in_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let ended = thread::scope(|scope| scope.spawn(work).join());
     ended.map_err(|_| io::Error::other("the network namespace thread panicked"))?
 }
 
-/// A host, and the far end of its interface.
+/// Creates a host, and returns it with the switch's end of its TUN device.
 fn build_host(number: usize) -> anyhow::Result<(Host, File)> {
     let [a, b, c] = SUBNET;
     let ip = Ipv4Addr::new(a, b, c, u8::try_from(number + 1)?);
@@ -200,7 +193,7 @@ fn build_host(number: usize) -> anyhow::Result<(Host, File)> {
         let link = options.read(true).write(true).custom_flags(libc::O_NONBLOCK);
         let link = link.open("/dev/net/tun")?;
         sys::open_interface(&link, INTERFACE)?;
-        // Programs that are started here are in this network.
+        // Child processes inherit this thread's namespace.
         ip_tool(&["link", "set", "lo", "up"])?;
         ip_tool(&["address", "add", &format!("{ip}/24"), "dev", INTERFACE])?;
         ip_tool(&["link", "set", INTERFACE, "up"])?;
@@ -219,18 +212,19 @@ fn ip_tool(arguments: &[&str]) -> io::Result<()> {
     Err(io::Error::other(format!("`ip {}` failed", arguments.join(" "))))
 }
 
-/// What is between the hosts.
+/// Forwards packets between hosts after a delay.
 struct Switch {
-    /// The far ends of their interfaces.
+    /// The TUN device of each host.
     links: Vec<File>,
     delay: Duration,
     regions: Arc<Mutex<Regions>>,
-    /// Those that leave each region, and those that stay in theirs; each in the order in which they are due.
+    /// One queue per source region and one for packets within a region, each ordered by delivery
+    /// time.
     under_way: [VecDeque<Packet>; 3],
     late_ns: Arc<Mutex<Histogram<u64>>>,
 }
 
-/// The line of packets that stay in their region; the others have the numbers of the regions that they leave.
+/// Index of the queue for packets within a region. The other queues are indexed by source region.
 const NEAR: usize = 2;
 
 struct Packet {
@@ -241,14 +235,15 @@ struct Packet {
 
 impl Switch {
     fn run(mut self, stopped: &AtomicBool) {
-        // A wire waits for no processor. Where this is refused, the lateness will tell.
+        // A real network does not wait for a CPU. If real-time priority is denied, the extra delay
+        // shows in `late_ns`.
         sys::go_first().ok();
         while !stopped.load(Ordering::Relaxed) {
             let fronts = self.under_way.iter().filter_map(VecDeque::front);
             let due = fronts.map(|packet| packet.due).min();
             let wait = due.map(|due| due.saturating_sub(sys::monotonic_nanos()));
             let wait = wait.map_or(STOP_CHECK, Duration::from_nanos);
-            // Interrupted by a signal, it looks again.
+            // If a signal interrupts the wait, the loop retries.
             let ready = sys::wait_readable(&self.links, wait).unwrap_or_default();
             ready.iter().enumerate().filter(|(_, ready)| **ready).for_each(|(from, _)| {
                 self.take(from);
@@ -259,7 +254,7 @@ impl Switch {
 
     fn take(&mut self, from: usize) {
         let mut bytes = [0; PACKET_BYTES_MAX];
-        // Until there is nothing more.
+        // The device is non-blocking, so this reads until it is empty.
         while let Ok(length) = (&self.links[from]).read(&mut bytes) {
             let bytes = &bytes[..length];
             let Some(to) = receiver(bytes).filter(|&to| to < self.links.len()) else { continue };
@@ -285,7 +280,7 @@ impl Switch {
                     break;
                 }
                 late.saturating_record(now - packet.due);
-                // A host that takes nothing loses it.
+                // The packet is dropped if the host does not accept it.
                 (&self.links[packet.to]).write_all(&packet.bytes).ok();
             }
         }
@@ -297,7 +292,8 @@ impl Switch {
 }
 
 impl Regions {
-    /// The line that takes a packet at `now`, and when it has sent it; `None` if it gets lost.
+    /// Returns the queue for a packet that arrives at `now` and the time at which its transmission
+    /// ends, or `None` if it is dropped.
     fn pass(&mut self, from: usize, to: usize, bytes: usize, now: u64) -> Option<(usize, u64)> {
         let Some(&region) = self.of.get(from) else { return Some((0, now)) };
         if self.of.get(to) == Some(&region) {
@@ -316,7 +312,8 @@ impl Regions {
     }
 }
 
-/// The host that an IPv4 packet is for. What goes to no host, such as multicast, is lost.
+/// Returns the index of an IPv4 packet's destination host, or `None` for other packets, such as
+/// multicast.
 fn receiver(packet: &[u8]) -> Option<usize> {
     let is_ipv4 = packet.first()? >> 4 == 4;
     let address = packet.get(16..20)?;
@@ -335,7 +332,7 @@ mod tests {
         packet[16..20].copy_from_slice(&[10, 77, 1, 3]);
         assert_eq!(receiver(&packet), Some(2));
         packet[18] = 2;
-        assert_eq!(receiver(&packet), None, "another network");
+        assert_eq!(receiver(&packet), None, "other subnets should be ignored");
         packet[16..20].copy_from_slice(&[224, 0, 0, 1]);
         assert_eq!(receiver(&packet), None);
         assert_eq!(receiver(&packet[..19]), None);
@@ -348,7 +345,14 @@ mod tests {
         assert_eq!(regions.pass(0, 1, 1_000, 5), Some((NEAR, 5)));
         assert_eq!(regions.pass(0, 2, 1_000, 5), Some((0, 1_000_005)));
         assert_eq!(regions.pass(0, 2, 1_000, 5), Some((0, 2_000_005)));
-        assert_eq!(regions.pass(2, 0, 1_000, 5), Some((1, 1_000_005)), "the way back is another");
-        assert!((0..200).any(|_| regions.pass(0, 2, 1_000, 5).is_none()), "it fills up");
+        assert_eq!(
+            regions.pass(2, 0, 1_000, 5),
+            Some((1, 1_000_005)),
+            "directions should be independent"
+        );
+        assert!(
+            (0..200).any(|_| regions.pass(0, 2, 1_000, 5).is_none()),
+            "a full queue should drop packets"
+        );
     }
 }

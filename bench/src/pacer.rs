@@ -7,7 +7,7 @@ use crate::sys;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// A schedule of equally spaced moments.
+/// A schedule of evenly spaced deadlines.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pacer {
     start: u64,
@@ -15,13 +15,14 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    /// `rate` moments a second from `start` (monotonic nanoseconds) on; 0 means at once, always.
+    /// Creates a schedule of `rate` deadlines per second from `start` (monotonic nanoseconds). With
+    /// a rate of 0, every deadline is `start`.
     #[must_use]
     pub(crate) const fn new(start: u64, rate: u64) -> Self {
         Self { start, rate }
     }
 
-    /// When moment `index` is due, to the nanosecond below; exact, however long the run.
+    /// Returns deadline `index`, rounded down to a nanosecond. Rounding errors do not accumulate.
     #[must_use]
     pub(crate) const fn due(&self, index: u64) -> u64 {
         if self.rate == 0 {
@@ -32,7 +33,7 @@ impl Pacer {
         self.start + seconds * NANOS_PER_SECOND + rest * NANOS_PER_SECOND / self.rate
     }
 
-    /// Sleeps until moment `index`; returns at once when it is past or there is no pace.
+    /// Sleeps until deadline `index`. Returns immediately if it has passed or the rate is 0.
     pub(crate) fn wait(&self, index: u64) {
         let due = self.due(index);
         // A late publisher catches up without a system call for each record.

@@ -2,10 +2,10 @@
 
 use std::io::{self, IsTerminal, Write};
 
-/// Characters of the bar.
+/// Width of the bar in characters.
 const WIDTH: usize = 30;
 
-/// The bar.
+/// A progress bar that erases itself when dropped.
 pub(crate) struct Progress {
     total: usize,
     done: usize,
@@ -13,13 +13,13 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// For `total` steps.
+    /// Creates a bar with `total` steps.
     #[must_use]
     pub(crate) fn new(total: usize) -> Self {
         Self { total, done: 0, shown: io::stderr().is_terminal() }
     }
 
-    /// Says what comes now; the step counts as done with the next call.
+    /// Shows the label of the step that is starting. The step is shown as done by the next call.
     pub(crate) fn step(&mut self, what: &str) {
         if self.shown {
             let text = bar(self.done, self.total, what);
@@ -30,7 +30,7 @@ impl Progress {
 }
 
 impl Progress {
-    /// Takes the bar away, so that results can be printed.
+    /// Erases the bar, so that results can be printed.
     pub(crate) fn clear(&self) {
         if self.shown {
             write!(io::stderr(), "\r\x1b[K").ok();

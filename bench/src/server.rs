@@ -18,29 +18,27 @@ use crate::fleet::Process;
 use crate::network::{self, Host};
 use crate::task::System;
 
-/// How long a server may take to listen.
+/// Time allowed for a server to start listening.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often it is tried.
+/// Interval between connection attempts during startup.
 const START_CHECK: Duration = Duration::from_millis(10);
 
 /// A running server.
 pub(crate) struct Server {
-    /// Where it listens.
+    /// The address for client connections.
     pub(crate) address: SocketAddr,
     process: Process,
 }
 
 impl Server {
-    /// Its process id.
+    /// Returns the process ID.
     #[must_use]
     pub(crate) fn pid(&self) -> u32 {
         self.process.pid()
     }
 
-    /// Starts the servers of a system that has some, on these hosts if there is a network: one, or one for each region.
-    ///
-    /// # Errors
-    /// When it is not installed or does not begin to listen.
+    /// Starts the servers that `system` needs: none, one, or one per region. They run on `hosts`,
+    /// or on loopback if that is empty.
     pub(crate) fn start(
         system: System,
         directory: &Path,
@@ -77,7 +75,7 @@ impl Server {
     }
 }
 
-/// Where a server runs, and its free ports: for clients, other servers, and questions how it is.
+/// A server's host and its free ports for clients, other servers and HTTP monitoring.
 struct Place<'a> {
     host: Option<&'a Host>,
     clients: SocketAddr,
@@ -89,7 +87,7 @@ impl<'a> Place<'a> {
     fn new(host: Option<&'a Host>) -> io::Result<Self> {
         let ip = host.map_or(Ipv4Addr::LOCALHOST, |host| host.ip);
         network::at(host, || {
-            // Held together, so that they are different ones.
+            // Bind all three at the same time, so that the ports differ.
             let bind = || TcpListener::bind((ip, 0));
             let all = [bind()?, bind()?, bind()?];
             let [clients, servers, monitor] = all.each_ref().map(TcpListener::local_addr);
@@ -98,7 +96,7 @@ impl<'a> Place<'a> {
     }
 }
 
-/// Two servers that are joined by NATS' gateways.
+/// Configures one of two NATS servers that are linked by NATS gateways.
 fn joined_nats(
     command: &mut Command,
     number: usize,
@@ -117,7 +115,7 @@ fn joined_nats(
     nats(command, own.clients, &directory.join(format!("r{number}")), &joined)
 }
 
-/// Waits until the first of two servers has a connection to the other one.
+/// Waits until the server has an outbound gateway connection.
 fn wait_until_joined(place: &Place<'_>) -> anyhow::Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     while Instant::now() < deadline {
@@ -137,7 +135,7 @@ fn wait_until_joined(place: &Place<'_>) -> anyhow::Result<()> {
     bail!("the NATS gateways did not connect to each other")
 }
 
-/// Why a system can't be measured here; `None` when it can.
+/// Returns the reason why `system` cannot run on this machine, if there is one.
 #[must_use]
 pub(crate) fn unavailable(system: System) -> Option<String> {
     program(system).filter(|name| find(name).is_none()).map(missing)
@@ -155,7 +153,7 @@ const fn program(system: System) -> Option<&'static str> {
     }
 }
 
-/// Looks along PATH and where Debian puts servers, which is not on every user's PATH.
+/// Searches `PATH` and Debian's server directories, which are not on every user's `PATH`.
 fn find(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)
@@ -181,7 +179,7 @@ fn nats(
 fn redis(command: &mut Command, address: SocketAddr, directory: &Path) {
     command
         .args(["--bind", &address.ip().to_string(), "--port", &address.port().to_string()])
-        // It is on loopback, or on a host that nobody else reaches.
+        // The server is on loopback or on an isolated simulated host.
         .args(["--protected-mode", "no"])
         .args(["--save", "", "--appendonly", "no", "--daemonize", "no"])
         .args(["--client-output-buffer-limit", "pubsub", "0", "0", "0"])
@@ -191,19 +189,13 @@ fn redis(command: &mut Command, address: SocketAddr, directory: &Path) {
         .arg(directory);
 }
 
-/// An address whose TCP port nobody has, at a host or on loopback.
-///
-/// # Errors
-/// When the system has no more sockets.
+/// Returns an address with a free TCP port, on `host` or on loopback.
 pub(crate) fn free_tcp_address(host: Option<&Host>) -> io::Result<SocketAddr> {
     let ip = host.map_or(Ipv4Addr::LOCALHOST, |host| host.ip);
     network::at(host, || TcpListener::bind((ip, 0))?.local_addr())
 }
 
-/// Loopback addresses whose UDP ports nobody has; different ones, for they are held together.
-///
-/// # Errors
-/// When the system has no more sockets.
+/// Returns loopback addresses with free UDP ports. They are bound at the same time, so they differ.
 pub(crate) fn free_udp_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
     let held: Vec<UdpSocket> =
         (0..count).map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
@@ -216,7 +208,7 @@ mod tests {
 
     #[test]
     fn addresses_are_all_different() {
-        let mut addresses = free_udp_addresses(20).expect("addresses");
+        let mut addresses = free_udp_addresses(20).expect("bind sockets");
         addresses.sort_unstable();
         addresses.dedup();
         assert_eq!(addresses.len(), 20);

@@ -22,17 +22,16 @@ use crate::report::{self, Compared, Figures, Report};
 use crate::task::System;
 use crate::{Output, machine, server, stats};
 
-/// Records at full speed: enough that starting and stopping don't show.
+/// Records in a full-speed run: enough to make startup and shutdown negligible.
 const RECORDS_DEFAULT: usize = 1_000_000;
-/// The same with `--quick`.
 const RECORDS_QUICK: usize = 200_000;
-/// Seconds of a paced run: 5,000 records and 20,000 latencies at the slowest pace.
+/// Duration of a rate-limited run. Gives 5,000 records and 20,000 latency samples at the lowest
+/// rate.
 const SECONDS_DEFAULT: u64 = 5;
-/// The same with `--quick`.
 const SECONDS_QUICK: u64 = 2;
-/// An odd number, so that the median is a run that happened.
+/// Odd, so that the median is the result of an actual run.
 const ROUNDS_DEFAULT: usize = 5;
-/// Time for each half of the floor, once a round.
+/// Duration of each of the two baseline measurements in a round.
 const FLOOR_TIME: Duration = Duration::from_secs(1);
 /// The longest simulated one-way delay; no run could finish with more.
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
@@ -133,16 +132,13 @@ fn delay(text: &str) -> Result<Duration, String> {
     weft::text::duration::parse(text, DELAY_MAX)
 }
 
-/// What the rounds of one system gave.
+/// One system's results over all rounds.
 struct Rounds {
     figures: Vec<Figures>,
     latency_ns: Histogram<u64>,
 }
 
-/// Measures and prints; `false` when something was lost.
-///
-/// # Errors
-/// When something can't be measured or written, or the user wants to stop.
+/// Runs the benchmark and prints the reports. Returns `false` if records were lost.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     anyhow::ensure!(
         options.publishers < options.peers,
@@ -262,7 +258,7 @@ mod tests {
 
     fn options(words: &[&str]) -> Options {
         let words = ["bench"].iter().chain(words);
-        Line::try_parse_from(words).expect("valid flags").options
+        Line::try_parse_from(words).expect("flags should parse").options
     }
 
     #[test]
@@ -304,7 +300,7 @@ mod tests {
     fn what_is_not_installed_is_said_in_the_report() {
         let skipped = BTreeMap::from([(System::Nats, "not installed".to_owned())]);
         let report = summary(&options(&["--quick"]), 0, &BTreeMap::new(), &skipped, &[]);
-        let value = serde_json::to_value(report).expect("written");
+        let value = serde_json::to_value(report).expect("report should serialise");
         assert_eq!(value["peers_compared"]["nats"]["skipped"], "not installed");
         assert_eq!(value["peers_compared"].get("redis"), None);
     }

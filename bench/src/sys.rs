@@ -15,10 +15,10 @@ use std::time::Duration;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// Most datagrams in one batched call: what the kernel takes at once with segmentation offload,
-/// used for the other batched calls too, so that they compare.
+/// Maximum datagrams per batched call. This is the kernel's limit for segmentation offload, and the
+/// other batched calls use it too so that results are comparable.
 pub(crate) const BATCH_MAX: usize = 64;
-/// Bytes kept per datagram by [`DatagramBatch`]: the longest that fits an Ethernet frame.
+/// Buffer size per datagram in [`DatagramBatch`]: the largest payload that fits an Ethernet frame.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1_472;
 
 fn nanos(time: libc::timespec) -> u64 {
@@ -29,20 +29,17 @@ fn nanos(time: libc::timespec) -> u64 {
 
 fn read_clock(clock: libc::clockid_t) -> Option<u64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is valid for writing; any clock id may be asked for.
+    // SAFETY: `time` is valid for writes, and an invalid clock ID only returns an error.
     (unsafe { libc::clock_gettime(clock, &raw mut time) } == 0).then(|| nanos(time))
 }
 
-/// CLOCK_MONOTONIC in nanoseconds.
-///
-/// # Panics
-/// Never: Linux always has this clock.
+/// Returns `CLOCK_MONOTONIC` in nanoseconds.
 #[must_use]
 pub(crate) fn monotonic_nanos() -> u64 {
     read_clock(libc::CLOCK_MONOTONIC).expect("invariant: Linux has a monotonic clock")
 }
 
-/// Processor time that process `pid` has used, in nanoseconds; `None` once it is gone.
+/// Returns the CPU time of process `pid` in nanoseconds, or `None` if it does not exist.
 #[must_use]
 pub(crate) fn cpu_nanos(pid: u32) -> Option<u64> {
     let pid = libc::pid_t::try_from(pid).ok()?;
@@ -52,38 +49,35 @@ pub(crate) fn cpu_nanos(pid: u32) -> Option<u64> {
     read_clock(clock)
 }
 
-/// Processor time that the calling thread has used, in nanoseconds.
-///
-/// # Panics
-/// Never: Linux always has this clock.
+/// Returns the CPU time of the calling thread in nanoseconds.
 #[must_use]
 pub(crate) fn thread_cpu_nanos() -> u64 {
-    read_clock(libc::CLOCK_THREAD_CPUTIME_ID).expect("invariant: Linux has a clock per thread")
+    read_clock(libc::CLOCK_THREAD_CPUTIME_ID).expect("invariant: Linux has per-thread CPU clocks")
 }
 
-/// Sleeps until a moment of the monotonic clock.
+/// Sleeps until `deadline`, in nanoseconds on the monotonic clock.
 pub(crate) fn sleep_until(at: u64) {
     let time = libc::timespec {
         tv_sec: libc::time_t::try_from(at / NANOS_PER_SECOND).unwrap_or(libc::time_t::MAX),
         tv_nsec: libc::c_long::try_from(at % NANOS_PER_SECOND).unwrap_or(0),
     };
     let clock = libc::CLOCK_MONOTONIC;
-    // SAFETY: `time` is valid for reading; with an absolute time no rest is written.
+    // SAFETY: `time` is valid for reads, and the remaining time is not written for absolute sleeps.
     let sleep = || unsafe {
         libc::clock_nanosleep(clock, libc::TIMER_ABSTIME, &raw const time, ptr::null_mut())
     };
     while sleep() == libc::EINTR {}
 }
 
-/// Asks for wake-ups of this thread on time instead of up to 50 microseconds late.
+/// Disables the calling thread's timer slack, which otherwise delays wake-ups by up to 50 us.
 pub(crate) fn precise_timers() {
-    // SAFETY: a plain setting of the calling thread, one nanosecond of slack.
+    // SAFETY: this only sets the calling thread's timer slack to one nanosecond.
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1, 0, 0, 0) };
 }
 
-/// Lets the kernel end a child when the thread that started it is gone, however it went.
+/// Makes the kernel kill the child when the thread that spawned it exits for any reason.
 pub(crate) fn end_with_parent(command: &mut Command) {
-    // SAFETY: between fork and exec only prctl is called, which is safe there.
+    // SAFETY: the closure only calls `prctl`, which is safe between fork and exec.
     unsafe {
         command.pre_exec(|| {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
@@ -92,13 +86,11 @@ pub(crate) fn end_with_parent(command: &mut Command) {
     }
 }
 
-/// Lets the calling thread go before all that have no such wish, as soon as it has something to do.
-///
-/// # Errors
-/// When this user may not.
+/// Gives the calling thread real-time priority, so that it preempts normal threads. Requires
+/// privileges.
 pub(crate) fn go_first() -> io::Result<()> {
     let wish = libc::sched_param { sched_priority: 1 };
-    // SAFETY: `wish` is valid for reading; 0 is the calling thread.
+    // SAFETY: `param` is valid for reads, and PID 0 means the calling thread.
     done(unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const wish) })
 }
 
@@ -106,54 +98,44 @@ fn done(code: libc::c_int) -> io::Result<()> {
     if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Takes the calling thread into a new network, which has nothing but a loopback that is down.
-///
-/// # Errors
-/// When this user may not.
+/// Moves the calling thread into a new network namespace, which contains only a loopback interface
+/// that is down. Requires privileges.
 pub(crate) fn enter_new_network() -> io::Result<()> {
-    // SAFETY: changes the calling thread only; sockets stay where they were made.
+    // SAFETY: this affects only the calling thread. Existing sockets stay in their namespace.
     done(unsafe { libc::unshare(libc::CLONE_NEWNET) })
 }
 
-/// Takes the calling thread into a network.
-///
-/// # Errors
-/// When `network` is none, or this user may not.
+/// Moves the calling thread into an existing network namespace. Requires privileges.
 pub(crate) fn enter_network(network: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: changes the calling thread only; sockets stay where they were made.
+    // SAFETY: this affects only the calling thread. Existing sockets stay in their namespace.
     done(unsafe { libc::setns(network.as_raw_fd(), libc::CLONE_NEWNET) })
 }
 
-/// Has a command run in a network, which has to be open when it starts.
+/// Configures `command` to run in a network namespace. The descriptor must remain open until the
+/// command is spawned.
 pub(crate) fn run_in_network(command: &mut Command, network: BorrowedFd<'_>) {
     let network = network.as_raw_fd();
-    // SAFETY: between fork and exec only setns is called, which is safe there; if the number is no
-    // network any more, it says so.
+    // SAFETY: the closure only calls `setns`, which is safe between fork and exec and returns an
+    // error if the descriptor is no longer a network namespace.
     unsafe {
         command.pre_exec(move || done(libc::setns(network, libc::CLONE_NEWNET)));
     }
 }
 
-/// Makes `/dev/net/tun`, opened, the far end of a new interface of the calling thread's network: whole
-/// IP packets are read and written.
-///
-/// # Errors
-/// When the name is taken, or this user may not.
+/// Attaches an open `/dev/net/tun` to a new interface in the calling thread's network namespace.
+/// Each read or write then transfers one IP packet. Requires privileges.
 pub(crate) fn open_interface(tun: &File, name: &str) -> io::Result<()> {
-    // SAFETY: all zeros are a valid request.
+    // SAFETY: all zeros is a valid `ifreq`.
     let mut request: libc::ifreq = unsafe { mem::zeroed() };
     for (place, &byte) in request.ifr_name.iter_mut().zip(name.as_bytes().iter().take(15)) {
         *place = libc::c_char::from_ne_bytes([byte]);
     }
     request.ifr_ifru.ifru_flags = (libc::IFF_TUN | libc::IFF_NO_PI) as libc::c_short;
-    // SAFETY: `request` is valid for reading and writing, and its name ends with a zero.
+    // SAFETY: `request` is valid for reads and writes, and its name is NUL-terminated.
     done(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })
 }
 
-/// Waits until one of the files has something to read, or the time is up. Tells which have.
-///
-/// # Errors
-/// What the kernel says.
+/// Waits until a file is readable or the timeout expires. Returns the readiness of each file.
 pub(crate) fn wait_readable(files: &[File], most: Duration) -> io::Result<Vec<bool>> {
     let (events, revents) = (libc::POLLIN, 0);
     let watch = |file: &File| libc::pollfd { fd: file.as_raw_fd(), events, revents };
@@ -163,7 +145,8 @@ pub(crate) fn wait_readable(files: &[File], most: Duration) -> io::Result<Vec<bo
         tv_nsec: most.subsec_nanos().into(),
     };
     let count = libc::nfds_t::try_from(watched.len()).unwrap_or(0);
-    // SAFETY: `watched` has `count` valid elements, and `time` is valid for reading; no signal mask.
+    // SAFETY: `poll_fds` has `count` valid elements, `time` is valid for reads, and the signal mask
+    // may be null.
     calls_done(unsafe { libc::ppoll(watched.as_mut_ptr(), count, &raw const time, ptr::null()) })?;
     Ok(watched.iter().map(|one| one.revents != 0).collect())
 }
@@ -171,11 +154,11 @@ pub(crate) fn wait_readable(files: &[File], most: Duration) -> io::Result<Vec<bo
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 extern "C" fn on_signal(_: libc::c_int) {
-    // Relaxed: a flag on its own, nothing is published with it.
+    // Relaxed: the flag does not publish any other data.
     INTERRUPTED.store(true, Ordering::Relaxed);
 }
 
-/// From now on Ctrl-C and SIGTERM only set what [`interrupted`] tells.
+/// Installs handlers for SIGINT and SIGTERM that only set the flag read by [`interrupted`].
 pub(crate) fn catch_interrupts() {
     for signal in [libc::SIGINT, libc::SIGTERM] {
         let handler = on_signal as extern "C" fn(libc::c_int);
@@ -184,26 +167,26 @@ pub(crate) fn catch_interrupts() {
     }
 }
 
-/// Whether the user wants to stop.
+/// Returns whether SIGINT or SIGTERM has been received.
 #[must_use]
 pub(crate) fn interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
-/// What a TCP connection has carried, in both directions.
+/// Traffic counters of a TCP connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TcpVolume {
-    /// Payload received.
+    /// Payload bytes received.
     pub(crate) bytes_in: u64,
-    /// Segments received, pure acknowledgements included.
+    /// Segments received, including pure acknowledgements.
     pub(crate) segments_in: u64,
-    /// Payload sent and acknowledged.
+    /// Payload bytes sent and acknowledged.
     pub(crate) bytes_out: u64,
     /// Segments sent.
     pub(crate) segments_out: u64,
 }
 
-/// The head of the kernel's `struct tcp_info` (an interface that only grows at its end).
+/// A prefix of the kernel's `struct tcp_info`, which is only ever extended at the end.
 #[repr(C)]
 struct TcpInfo {
     states: [u8; 8],
@@ -219,15 +202,13 @@ struct TcpInfo {
 const _: () = assert!(mem::offset_of!(TcpInfo, bytes_received) == 128);
 const _: () = assert!(mem::offset_of!(TcpInfo, segs_in) == 140);
 
-/// Asks the kernel what a connection has carried.
-///
-/// # Errors
-/// When the socket is not TCP or the kernel is older than 4.2.
+/// Reads a TCP connection's traffic counters. Requires Linux 4.2 or later.
 pub(crate) fn tcp_volume(socket: BorrowedFd<'_>) -> io::Result<TcpVolume> {
     let mut info = MaybeUninit::<TcpInfo>::zeroed();
     let size = size_of::<TcpInfo>();
     let mut length = libc::socklen_t::try_from(size).unwrap_or(0);
-    // SAFETY: `info` has room for `length` bytes; any bytes make a valid TcpInfo.
+    // SAFETY: `info` is valid for writes of `length` bytes, and any bit pattern is a valid
+    // `TcpInfo`.
     let (code, info) = unsafe {
         let code = libc::getsockopt(
             socket.as_raw_fd(),
@@ -268,10 +249,7 @@ fn calls_done(count: libc::c_int) -> io::Result<usize> {
     usize::try_from(count).map_err(|_| io::Error::last_os_error())
 }
 
-/// Sends the same bytes to every address in one `sendmmsg`; returns how many went.
-///
-/// # Errors
-/// When the kernel took none.
+/// Sends `payload` to every address with one `sendmmsg`. Returns the number of datagrams sent.
 pub(crate) fn send_to_all(
     socket: &UdpSocket,
     to: &[SocketAddrV4],
@@ -283,7 +261,7 @@ pub(crate) fn send_to_all(
     let mut messages: Vec<libc::mmsghdr> = addresses
         .iter_mut()
         .map(|address| {
-            // SAFETY: all zeros are a valid, empty message.
+            // SAFETY: all zeros is a valid, empty `mmsghdr`.
             let mut message: libc::mmsghdr = unsafe { mem::zeroed() };
             message.msg_hdr.msg_name = ptr::from_mut(address).cast();
             message.msg_hdr.msg_namelen = socket_address_length();
@@ -293,7 +271,7 @@ pub(crate) fn send_to_all(
         })
         .collect();
     let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
-    // SAFETY: the messages point to addresses and to `piece`, which outlive the call; the kernel
+    // SAFETY: the messages point to `addresses` and `iovec`, which outlive the call. The kernel
     // only reads the payload.
     calls_done(unsafe { libc::sendmmsg(socket.as_raw_fd(), messages.as_mut_ptr(), count, 0) })
 }
@@ -302,13 +280,10 @@ fn socket_address_length() -> libc::socklen_t {
     libc::socklen_t::try_from(size_of::<libc::sockaddr_in>()).unwrap_or_default()
 }
 
-/// From now on what is sent on this socket is cut into datagrams of `bytes`.
-///
-/// # Errors
-/// When the kernel has no segmentation offload for UDP.
+/// Enables UDP segmentation offload, which splits each send into datagrams of `bytes` bytes.
 pub(crate) fn segment_sends(socket: &UdpSocket, bytes: u16) -> io::Result<()> {
     let value = libc::c_int::from(bytes);
-    // SAFETY: `value` is valid for reading with the length given.
+    // SAFETY: `value` is valid for reads of the given length.
     let code = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
@@ -333,10 +308,7 @@ impl Default for DatagramBatch {
 }
 
 impl DatagramBatch {
-    /// Waits for at least one datagram, takes what is there, returns how many; drops the contents.
-    ///
-    /// # Errors
-    /// What the kernel says.
+    /// Waits for at least one datagram, then discards a batch of them. Returns their number.
     pub(crate) fn drain(&mut self, socket: &UdpSocket) -> io::Result<usize> {
         let mut pieces: Vec<libc::iovec> = self
             .bytes
@@ -346,7 +318,7 @@ impl DatagramBatch {
         let mut messages: Vec<libc::mmsghdr> = pieces
             .iter_mut()
             .map(|piece| {
-                // SAFETY: all zeros are a valid, empty message.
+                // SAFETY: all zeros is a valid, empty `mmsghdr`.
                 let mut message: libc::mmsghdr = unsafe { mem::zeroed() };
                 message.msg_hdr.msg_iov = ptr::from_mut(piece);
                 message.msg_hdr.msg_iovlen = 1;
@@ -354,8 +326,8 @@ impl DatagramBatch {
             })
             .collect();
         let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
-        // SAFETY: the messages point to `pieces` and these into `self.bytes`, which outlive the
-        // call and do not overlap; no timeout is given.
+        // SAFETY: the messages point to `iovecs`, which point to disjoint parts of `self.bytes`.
+        // All of them outlive the call, and the timeout may be null.
         calls_done(unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),
@@ -376,9 +348,9 @@ mod tests {
     use std::os::fd::AsFd;
 
     fn udp() -> (UdpSocket, SocketAddrV4) {
-        let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
-        let SocketAddr::V4(address) = socket.local_addr().expect("an address") else {
-            panic!("an IPv4 address");
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("bind socket");
+        let SocketAddr::V4(address) = socket.local_addr().expect("get local address") else {
+            panic!("expected an IPv4 address");
         };
         (socket, address)
     }
@@ -388,31 +360,32 @@ mod tests {
         let (sender, _) = udp();
         let (first, first_at) = udp();
         let (second, second_at) = udp();
-        let sent = send_to_all(&sender, &[first_at, second_at, first_at], b"hello").expect("sent");
+        let sent =
+            send_to_all(&sender, &[first_at, second_at, first_at], b"hello").expect("send batch");
         assert_eq!(sent, 3);
-        assert_eq!(DatagramBatch::default().drain(&first).expect("received"), 2);
+        assert_eq!(DatagramBatch::default().drain(&first).expect("receive batch"), 2);
         let mut bytes = [0; 16];
-        assert_eq!(second.recv(&mut bytes).expect("received"), 5);
+        assert_eq!(second.recv(&mut bytes).expect("receive datagram"), 5);
     }
 
     #[test]
     fn the_kernel_cuts_a_large_send() {
         let (sender, _) = udp();
         let (receiver, at) = udp();
-        segment_sends(&sender, 10).expect("offload");
-        assert_eq!(sender.send_to(&[1; 35], at).expect("sent"), 35);
-        assert_eq!(DatagramBatch::default().drain(&receiver).expect("received"), 4);
+        segment_sends(&sender, 10).expect("enable offload");
+        assert_eq!(sender.send_to(&[1; 35], at).expect("send datagram"), 35);
+        assert_eq!(DatagramBatch::default().drain(&receiver).expect("receive batch"), 4);
     }
 
     #[test]
     fn a_connection_tells_what_it_carried() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a listener");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("bind listener");
         let mut client =
-            TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");
-        let (mut server, _) = listener.accept().expect("accepted");
-        client.write_all(&[7; 1_000]).expect("written");
+            TcpStream::connect(listener.local_addr().expect("get local address")).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept connection");
+        client.write_all(&[7; 1_000]).expect("write payload");
         server.read_exact(&mut [0; 1_000]).expect("read");
-        let volume = tcp_volume(server.as_fd()).expect("told");
+        let volume = tcp_volume(server.as_fd()).expect("read TCP counters");
         assert_eq!(volume.bytes_in, 1_000);
         assert!(volume.segments_in >= 1);
     }

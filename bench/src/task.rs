@@ -1,7 +1,7 @@
 //! Protocol between the coordinator and its child processes.
 //!
-//! A child receives its [`Task`] as one JSON argument and [`Order`]s as lines on stdin. It reports
-//! [`Event`]s as JSON lines on stdout, and exits immediately when stdin closes.
+//! A child receives its [`Task`] as one JSON argument and [`Instruction`]s as lines on stdin. It
+//! reports [`Event`]s as JSON lines on stdout, and exits immediately when stdin closes.
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// What is measured.
+/// A system under test.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize, Deserialize,
 )]
@@ -49,7 +49,7 @@ pub(crate) enum System {
 }
 
 impl System {
-    /// The name in reports and on the command line.
+    /// Returns the name used in reports and on the command line.
     #[must_use]
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -65,75 +65,74 @@ impl System {
         }
     }
 
-    /// Whether publishers and receivers are in different regions.
+    /// Returns whether publishers and receivers are in different regions.
     #[must_use]
     pub(crate) const fn has_regions(self) -> bool {
         matches!(self, Self::WeftRegions | Self::NatsRegions)
     }
 }
 
-/// What a child process does.
+/// The role of a child process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
     /// Invalidates its share of the keys.
     Publisher,
-    /// Applies what it hears of and writes it down.
+    /// Applies invalidations and records them in its journal.
     Receiver,
-    /// A member that does nothing (for `idle`), or a gateway.
+    /// A member that neither publishes nor keeps a journal: a gateway, or a peer of the `idle`
+    /// benchmark.
     Idle,
 }
 
-/// Everything a child needs to know.
+/// The configuration of a child process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Task {
-    /// Which system.
     pub(crate) system: System,
-    /// Which part in it.
     pub(crate) role: Role,
-    /// This process's number, from 0; publishers come first.
+    /// Zero-based index of this process. Publishers come first.
     pub(crate) index: usize,
-    /// Processes in all, without servers.
+    /// Total number of processes, excluding servers.
     pub(crate) peers: usize,
-    /// Keys in all; every cache holds all of them.
+    /// Total number of keys. Every cache contains all of them.
     pub(crate) records: usize,
-    /// First key that a publisher publishes.
+    /// Index of the first key that this process publishes.
     pub(crate) first: usize,
-    /// How many keys it publishes.
+    /// Number of keys that this process publishes.
     pub(crate) count: usize,
-    /// Records a second that it publishes; 0 for full speed.
+    /// Records per second that this process publishes, or 0 for full speed.
     pub(crate) rate: u64,
-    /// Decides the keys.
+    /// Seed for generating the keys.
     pub(crate) seed: u64,
-    /// Weft: where each peer listens, in order. Others: the servers, one for each region.
+    /// For Weft, each peer's address in index order. For other systems, each region's server.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// The region of each process, 0 or 1; nothing where there is one.
+    /// The region (0 or 1) of each process. Empty if there are no regions.
     pub(crate) regions: Vec<usize>,
-    /// Where the second region's gateway listens.
+    /// Listen address of the second region's gateway.
     pub(crate) link: Option<SocketAddr>,
-    /// Where to write the journal.
+    /// Path of the journal to write.
     pub(crate) journal: PathBuf,
 }
 
 impl Task {
-    /// The region of a process.
+    /// Returns the region of process `index`.
     #[must_use]
     pub(crate) fn region(&self, index: usize) -> usize {
         self.regions.get(index).copied().unwrap_or_default()
     }
 }
 
-/// What a child can be told.
+/// A message from the coordinator to a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Receivers: note the counters. Publishers: publish.
+    /// Receivers sample their traffic counters, and publishers start publishing.
     Go,
-    /// Write the journal, report and end.
+    /// Write the journal, report and exit.
     Finish,
 }
 
 impl Order {
-    /// The line that stands for it.
+    /// Returns the line that encodes this instruction.
     #[must_use]
     pub(crate) const fn word(self) -> &'static str {
         match self {
@@ -142,48 +141,45 @@ impl Order {
         }
     }
 
-    /// The order a line stands for.
+    /// Parses a line of input.
     #[must_use]
     pub(crate) fn parse(line: &str) -> Option<Self> {
         [Self::Go, Self::Finish].into_iter().find(|order| order.word() == line.trim())
     }
 }
 
-/// What a child tells.
+/// A message from a child to the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(crate) enum Event {
-    /// Connected, cache filled.
+    /// The child is connected and its cache is filled.
     Ready,
-    /// Counters noted (receivers, after `go`).
+    /// A receiver has sampled its counters after [`Instruction::Go`].
     Armed,
-    /// All published (publishers).
+    /// A publisher has published all of its keys.
     Published,
-    /// As many records applied as were expected (receivers).
+    /// A receiver has applied the expected number of records.
     Complete,
-    /// The last word.
+    /// The child's results. This is its last event.
     Report(ChildReport),
-    /// It can't go on.
-    Failed {
-        /// Why.
-        message: String,
-    },
-    /// Its output ended without a report. Said by the coordinator's reader, never by a child.
+    /// The child has failed.
+    Failed { message: String },
+    /// The child's output ended without a report. Generated by the coordinator's reader thread.
     Gone,
 }
 
-/// A child's own figures.
+/// The measurements that a child takes itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ChildReport {
-    /// What a receiver received and sent since `go`; `None` where the system can't tell.
+    /// A receiver's traffic since [`Instruction::Go`], or `None` if it is unavailable.
     pub(crate) wire: Option<Wire>,
     /// Entries still in the cache.
     pub(crate) left: usize,
-    /// A publisher's cost of one call, in nanoseconds.
+    /// Duration of a publish call, in nanoseconds.
     pub(crate) publish_ns: Option<Quantiles>,
 }
 
-/// Traffic of one process, headers included.
+/// Traffic of one process, including headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Wire {
     /// Bytes received.
@@ -197,7 +193,7 @@ pub(crate) struct Wire {
 }
 
 impl Wire {
-    /// What came since `before`.
+    /// Returns the traffic since the sample `before`.
     #[must_use]
     pub(crate) const fn since(self, before: Self) -> Self {
         Self {
@@ -209,18 +205,17 @@ impl Wire {
     }
 }
 
-/// Two points of a distribution.
+/// The median and the 99th percentile of a distribution.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Quantiles {
-    /// Half are below.
     pub p50: f64,
-    /// 99 in 100 are below.
     pub p99: f64,
 }
 
-/// Tells the coordinator. A coordinator that is gone needs no telling.
+/// Sends an event to the coordinator. Ignores write errors, which mean that the coordinator has
+/// exited.
 pub(crate) fn say(event: &Event) {
-    let mut line = serde_json::to_string(event).expect("invariant: events are plain data");
+    let mut line = serde_json::to_string(event).expect("invariant: events always serialise");
     line.push('\n');
     io::stdout().lock().write_all(line.as_bytes()).ok();
 }
@@ -234,8 +229,11 @@ mod tests {
         assert_eq!(Order::parse("go\n"), Some(Order::Go));
         assert_eq!(Order::parse("gone"), None);
         let report = Event::Report(ChildReport { left: 3, ..ChildReport::default() });
-        let line = serde_json::to_string(&report).expect("written");
-        assert_eq!(serde_json::from_str::<Event>(&line).expect("read"), report);
-        assert_eq!(serde_json::to_string(&Event::Ready).expect("written"), r#"{"event":"ready"}"#);
+        let line = serde_json::to_string(&report).expect("event should serialise");
+        assert_eq!(serde_json::from_str::<Event>(&line).expect("event should parse"), report);
+        assert_eq!(
+            serde_json::to_string(&Event::Ready).expect("event should serialise"),
+            r#"{"event":"ready"}"#
+        );
     }
 }

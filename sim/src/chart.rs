@@ -4,13 +4,13 @@
 
 use weft_plot::{Canvas, Layout};
 
-/// One figure's line: its name, which needs no escaping, and (peers, value) ascending by peers.
+/// A named series of (peers, value) points, sorted by peers.
 pub(crate) struct Line {
     pub(crate) name: &'static str,
     pub(crate) points: Vec<(f64, f64)>,
 }
 
-/// Lines with one scale.
+/// Series that share a y axis.
 pub(crate) struct Panel {
     pub(crate) title: &'static str,
     pub(crate) lines: Vec<Line>,
@@ -25,15 +25,15 @@ const LAYOUT: Layout = Layout {
     bottom: 244.0,
     legend: 552.0,
 };
-/// Lines across a panel.
+/// Number of intervals on the y axis.
 const STEPS: u32 = 4;
 
-/// The whole picture.
+/// Renders the panels as an SVG document.
 pub(crate) fn svg(panels: &[Panel]) -> String {
     LAYOUT.render(panels, draw)
 }
 
-/// One, two or five times a power of ten, not below `value`.
+/// Rounds `value` up to 1, 2 or 5 times a power of ten.
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.max(1e-9).log10().floor());
     let factors = [1.0, 2.0, 5.0, 10.0];

@@ -64,7 +64,7 @@ struct Args {
     output: Format,
 }
 
-/// Which runs are played.
+/// Selection of the seeds to run.
 #[derive(Debug, clap::Args)]
 struct SeedArgs {
     /// Number of consecutive seeds to run
@@ -96,7 +96,7 @@ impl SeedArgs {
     }
 }
 
-/// What can be played beside random runs.
+/// Alternatives to the default random runs.
 #[derive(Debug, Subcommand)]
 enum Other {
     /// Measure the cost of meshes of several sizes, idle and under load
@@ -120,7 +120,7 @@ fn plant(text: &str) -> Result<Plant, String> {
     })
 }
 
-/// What `--output json` prints.
+/// The output of `--output json`.
 #[derive(Debug, Serialize)]
 struct Document {
     runs: u64,
@@ -158,7 +158,7 @@ impl Document {
     }
 }
 
-/// To a thousandth.
+/// Converts to hours, rounded to three decimal places.
 fn hours(time: Duration) -> f64 {
     (time.as_secs_f64() / 3.6).round() / 1_000.0
 }
@@ -166,7 +166,7 @@ fn hours(time: Duration) -> f64 {
 fn main() -> ExitCode {
     let args = weft::text::list::normalize_flags(std::env::args_os(), &["--peers"]);
     run(&Args::parse_from(args)).unwrap_or_else(|error| {
-        // Nobody is left to tell when stderr is closed.
+        // A failed write to stderr cannot be reported.
         drop(writeln!(std::io::stderr(), "weft-sim: {error:#}"));
         ExitCode::from(FAILED)
     })
@@ -195,7 +195,7 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
         if terminal && last.elapsed() > Duration::from_millis(200) {
             *last = Instant::now();
             let (runs, failed) = (results.runs, results.failed.len());
-            // Progress is a courtesy; nobody is left to tell when stderr is closed.
+            // Progress is best-effort, and a failed write to stderr cannot be reported.
             drop(write!(std::io::stderr(), "\r{runs} of {} runs, {failed} failed", seeds.count));
         }
     });
@@ -215,7 +215,7 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(if results.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
 }
 
-/// Below 2^32, so that people can read it out.
+/// Returns a random seed below 2^32, which is short enough to read out or retype.
 fn fresh_seed() -> anyhow::Result<u64> {
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes).map_err(|error| {
@@ -224,7 +224,7 @@ fn fresh_seed() -> anyhow::Result<u64> {
     Ok(u32::from_le_bytes(bytes).into())
 }
 
-/// What goes wrong in a seed.
+/// Prints the mesh size and fault schedule of a seed to stderr.
 fn explain(seed: u64) {
     let plan = Plan::new(seed);
     let mut text = String::new();
@@ -234,11 +234,12 @@ fn explain(seed: u64) {
         let (from, to) = (fault.from.as_secs_f64(), fault.to.as_secs_f64());
         writeln!(text, "{from:9.4} s to {to:9.4} s into the workload: {:?}", fault.kind).ok();
     }
-    // Nobody is left to tell when stderr is closed.
+    // A failed write to stderr cannot be reported.
     drop(std::io::stderr().write_all(text.as_bytes()));
 }
 
-/// What was found, and for each seed the line that plays it again: a command of `weft-sim`, or none, and its options.
+/// Prints each failed seed's findings and the command that replays it. `command` is a subcommand
+/// followed by a space, or empty.
 fn complain(failed: &[FailedSeed], command: &str, options: &str) {
     let mut text = String::new();
     for FailedSeed { seed, findings } in failed {
@@ -247,7 +248,7 @@ fn complain(failed: &[FailedSeed], command: &str, options: &str) {
         }
         writeln!(text, "replay: weft-sim {command}--seeds 1 --from {seed}{options}").ok();
     }
-    // Nobody is left to tell when stderr is closed.
+    // A failed write to stderr cannot be reported.
     drop(std::io::stderr().write_all(text.as_bytes()));
 }
 

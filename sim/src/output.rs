@@ -4,12 +4,12 @@ use std::io::{self, Write as _};
 
 use anyhow::Context as _;
 
-/// Exit code: a promise was broken.
+/// An invariant check failed.
 pub(crate) const BROKEN: u8 = 1;
-/// Exit code: it could not be played or written.
+/// The simulation could not start, or its output could not be written.
 pub(crate) const FAILED: u8 = 4;
 
-/// How a result is shown.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     /// Human-readable table
@@ -18,7 +18,7 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Writes all of `text` to stdout. A reader that has seen enough closes the pipe, which is no failure.
+/// Writes `text` to stdout. A broken pipe is not an error, because the reader may exit early.
 pub(crate) fn write(text: &str) -> anyhow::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

@@ -8,8 +8,9 @@ use weft::sim::{Plant, regions};
 use crate::SeedArgs;
 use crate::output::{self, BROKEN};
 
-/// Seeds within which each is found, of random runs and of regions.
+/// Number of seeds within which each mesh bug must be detected.
 const SEEDS: u64 = 32;
+/// Number of seeds within which each gateway bug must be detected.
 const REGION_SEEDS: u64 = 1_000;
 
 pub(crate) fn run() -> anyhow::Result<ExitCode> {

@@ -18,9 +18,9 @@ use weft_proto::event::Purpose;
 use crate::chart::{Line, Panel, svg};
 use crate::output::{self, BROKEN, Format};
 
-/// The least share that has to be reached at first try, and the most packets that may cost for each
-/// peer and batch.
+/// Minimum fraction of deliveries that must succeed without repair.
 const FIRST_TRY_LEAST: f64 = 0.999;
+/// Maximum packets per peer and batch.
 const PACKETS_MOST: f64 = 2.2;
 
 #[derive(Debug, Args)]
@@ -83,7 +83,7 @@ struct Document {
     loaded: Option<LoadedDocument>,
 }
 
-/// To a thousandth.
+/// Rounds to three decimal places.
 fn rounded(value: f64) -> f64 {
     (value * 1_000.0).round() / 1_000.0
 }
@@ -99,7 +99,7 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<ExitCode> {
     let write = |path: &PathBuf, text: &str| {
         std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
     };
-    // Before anything is measured: a wrong path should not cost the run.
+    // Fail on an invalid path before spending time on measurements.
     args.plot.iter().try_for_each(|path| write(path, ""))?;
     let idle = measure(&sizes, args.seed);
     let loaded = args.loaded.map(|n| scale::loaded(n, args.seed));
@@ -115,7 +115,7 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<ExitCode> {
     Ok(if loaded.as_ref().is_none_or(holds) { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
 }
 
-/// One size after the other on each core, the greatest first: it takes longest.
+/// Measures the sizes in parallel, one per core. The largest takes longest, so it starts first.
 fn measure(sizes: &[usize], seed: u64) -> Vec<Idle> {
     let (left, rows) = (Mutex::new(sizes.to_vec()), Mutex::new(Vec::new()));
     let next = || left.lock().unwrap_or_else(PoisonError::into_inner).pop();

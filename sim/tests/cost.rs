@@ -1,5 +1,6 @@
-//! What a lone record costs the peer that receives it, as far as a test can count it: allocations.
-//! Instructions are counted by `scripts/receiver-cost.sh`.
+//! Checks that receiving a single record does not allocate.
+//!
+//! `scripts/receiver-cost.sh` checks the instruction count of the same path.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -10,31 +11,31 @@ thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, with a count for each thread.
+/// The system allocator with a per-thread allocation counter.
 struct Counting;
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: all of it is the system's; counting allocates nothing.
+// SAFETY: every call is forwarded to the system allocator, and counting does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // A thread that is ending has no count any more, and needs none.
+        // The counter may be unavailable while a thread exits. Those allocations do not matter.
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
-        // SAFETY: the caller's promise is handed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise is handed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(at, layout) }
     }
 }
 
-/// Records that the receiver gets, a millisecond apart.
+/// Records delivered to the receiver, one per millisecond.
 const RECORDS: usize = 1_000;
-/// In so many of those turns something else is due too, and may allocate: a confirmation, a digest, a
-/// probe, or what the cache has removed is handed over.
+/// Maximum event loop iterations that may allocate because other work is due: a confirmation, a
+/// digest, a probe, or the handover of removed cache entries.
 const OTHER_TURNS_MAX: usize = 120;
 
 #[test]
@@ -47,7 +48,7 @@ fn a_lone_record_costs_its_receiver_no_allocation() {
         let before = ALLOCATIONS.get();
         pair.receive();
         allocating += usize::from(ALLOCATIONS.get() > before);
-        assert_eq!(pair.cached(), cached, "the record was applied");
+        assert_eq!(pair.cached(), cached, "record should have been applied");
     }
-    assert!(allocating <= OTHER_TURNS_MAX, "{allocating} of {RECORDS} turns allocate");
+    assert!(allocating <= OTHER_TURNS_MAX, "{allocating} of {RECORDS} iterations allocated");
 }

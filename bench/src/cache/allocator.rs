@@ -9,41 +9,42 @@ use std::cell::Cell;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The system's allocator keeps a block's size in front of it.
+/// Size of the header in which the system allocator stores a block's size.
 const HEADER_BYTES: i64 = 8;
 
-/// The system's allocator, counted while asked to.
+/// The system allocator, with optional per-thread accounting.
 pub(crate) struct Counting;
 
-/// How many threads count.
+/// Number of threads that are counting.
 static COUNTS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// Whether this thread counts.
+    /// Whether counting is enabled on this thread.
     static HERE: Cell<bool> = const { Cell::new(false) };
-    /// What it counted.
+    /// Net bytes allocated by this thread since counting started.
     static BYTES: Cell<i64> = const { Cell::new(0) };
 }
 
-/// Counts what this thread does until it is dropped. One at a time in a thread.
+/// Counts the current thread's allocations until dropped. At most one may exist per thread.
 #[derive(Debug)]
 pub(crate) struct Count {
-    /// It belongs to its thread.
+    /// The counter uses thread-local state, so it must not move to another thread.
     _here: PhantomData<*const ()>,
 }
 
 impl Count {
-    /// Begins at zero.
+    /// Starts counting from zero.
     #[must_use]
     pub(crate) fn start() -> Self {
         BYTES.set(0);
         HERE.set(true);
-        // Relaxed, here and below: the same thread reads what it did.
+        // Relaxed, here and below: a thread only needs to observe its own updates.
         COUNTS.fetch_add(1, Ordering::Relaxed);
         Self { _here: PhantomData }
     }
 
-    /// Bytes allocated and not freed since the start; negative if older ones were freed.
+    /// Returns the net bytes allocated since the start, which is negative if older blocks were
+    /// freed.
     pub(crate) fn bytes(&self) -> i64 {
         BYTES.get()
     }
@@ -59,24 +60,25 @@ impl Drop for Count {
 #[inline]
 fn count(block: *mut u8, sign: i64) {
     if COUNTS.load(Ordering::Relaxed) > 0 && !block.is_null() && HERE.get() {
-        // SAFETY: the block came from the system's allocator and is not freed yet.
+        // SAFETY: `block` came from the system allocator and has not been freed.
         let usable = unsafe { libc::malloc_usable_size(block.cast()) };
         // Blocks are far smaller than 2^63 bytes.
         BYTES.set(BYTES.get() + sign * (usable as i64 + HEADER_BYTES));
     }
 }
 
-// SAFETY: every call goes to the system's allocator unchanged; counting touches no block.
+// SAFETY: every call is forwarded to the system allocator unchanged, and counting does not modify
+// any block.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         let block = unsafe { System.alloc(layout) };
         count(block, 1);
         block
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc_zeroed`.
         let block = unsafe { System.alloc_zeroed(layout) };
         count(block, 1);
         block
@@ -84,15 +86,15 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count(block, -1);
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(block, -1);
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
         let moved = unsafe { System.realloc(block, layout, size) };
-        // When there was no room the old block stays.
+        // If reallocation fails, the old block remains allocated.
         count(if moved.is_null() { block } else { moved }, 1);
         moved
     }

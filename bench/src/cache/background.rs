@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use crate::sys;
 
-/// Columns of `/proc/stat` that are work: user, nice, system, interrupts, and what the host took.
+/// Columns of `/proc/stat` that count as busy time: user, nice, system, irq, softirq and steal.
 const BUSY_COLUMNS: [usize; 6] = [0, 1, 2, 5, 6, 7];
-/// What a column counts in, on every Linux that Rust runs on.
+/// Unit of `/proc/stat`. It is the same on every Linux target that Rust supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The beginning of a stretch of time.
+/// CPU counters at the start of a measurement interval.
 pub(crate) struct Others {
     began: Instant,
     busy: f64,
@@ -22,13 +22,13 @@ pub(crate) struct Others {
 }
 
 impl Others {
-    /// From now; `None` where the kernel does not tell.
+    /// Starts an interval. Returns `None` if the counters cannot be read.
     #[must_use]
     pub(crate) fn watch() -> Option<Self> {
         Some(Self { began: Instant::now(), busy: busy_seconds()?, own: own_seconds()? })
     }
 
-    /// The share of all cores that others used since.
+    /// Returns the fraction of all cores that other processes have used during the interval.
     #[must_use]
     pub(crate) fn share(&self) -> Option<f64> {
         let cores = thread::available_parallelism().map_or(1, usize::from) as f64;

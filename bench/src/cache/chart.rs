@@ -22,25 +22,18 @@ const OURS: &str = COLOURS[0];
 const THEIRS: &str = COLOURS[1];
 const BOUND: &str = "#999999";
 
-/// One bar.
 struct Bar {
     name: String,
     value: f64,
     colour: &'static str,
 }
 
-/// Makes the folder.
-///
-/// # Errors
-/// When it can't be made.
+/// Creates the output directory.
 pub(crate) fn prepare(folder: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
-/// Writes a picture for each part that ran.
-///
-/// # Errors
-/// When the folder can't be written to.
+/// Writes a chart for each scenario that ran.
 pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
     let put = |name: &str, text: String| {
         let path = folder.join(format!("{name}.svg"));
@@ -97,7 +90,7 @@ fn colour(name: &str) -> &'static str {
     }
 }
 
-/// The longest bar on top.
+/// Renders a bar chart with the longest bar at the top.
 fn bars(title: &str, mut rows: Vec<Bar>) -> String {
     rows.sort_by(|a, b| b.value.total_cmp(&a.value));
     let longest = rows.first().map_or(0.0, |bar| bar.value).max(f64::MIN_POSITIVE);
@@ -123,7 +116,7 @@ mod tests {
         let bar = |name: &str, value| Bar { name: name.into(), value, colour: OURS };
         let picture = bars("a < b", vec![bar("<x>", 1.0), bar("y", 40.0), bar("zero", 0.0)]);
         assert_well_formed(&picture);
-        assert!(picture.find(">y<") < picture.find("&lt;x&gt;"), "the longest comes first");
+        assert!(picture.find(">y<") < picture.find("&lt;x&gt;"), "longest bar should come first");
         assert_well_formed(&bars("none", Vec::new()));
     }
 }

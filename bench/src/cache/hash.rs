@@ -7,27 +7,25 @@ use std::hash::{BuildHasher, Hasher};
 
 use weft_proto::id::{ClusterName, KeyHasher};
 
-/// The mesh's name; it decides the hash function.
+/// The cluster name, which determines the hash function.
 pub(super) const CLUSTER: &str = "bench";
 
-/// Makes [`OneHash`]es. A reference, so that copying it into a map costs nothing on a read.
+/// Builds [`WeftHasher`]s. Holds only a reference, so that copying it adds no cost to a read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SameHash {
     keyed: &'static KeyHasher,
 }
 
 impl SameHash {
-    /// The hash of the mesh [`CLUSTER`]. Leaks some bytes once per call: a run makes a few dozen.
-    ///
-    /// # Panics
-    /// Never: the name is a constant that is valid.
+    /// Returns the hash function of [`CLUSTER`]. Each call leaks a few bytes, and a run makes only
+    /// a few dozen calls.
     #[must_use]
     pub(super) fn new() -> Self {
-        let cluster = ClusterName::new(CLUSTER).expect("invariant: a valid name");
+        let cluster = ClusterName::new(CLUSTER).expect("invariant: the cluster name is valid");
         Self { keyed: Box::leak(Box::new(cluster.key_hasher())) }
     }
 
-    /// The hash of a key, as Weft computes it.
+    /// Hashes `key` as Weft does.
     #[inline]
     pub(super) fn of(self, key: &[u8]) -> u64 {
         self.keyed.hash(key).0
@@ -43,7 +41,7 @@ impl BuildHasher for SameHash {
     }
 }
 
-/// Hashes one key.
+/// Hasher for a single key.
 #[derive(Debug)]
 pub(crate) struct OneHash {
     keyed: &'static KeyHasher,
@@ -53,7 +51,7 @@ pub(crate) struct OneHash {
 impl Hasher for OneHash {
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
-        // Keys come in one piece; the rotation is for those who write several.
+        // The benchmark's keys are written in one call. The rotation handles multiple writes.
         self.hash = self.hash.rotate_left(5) ^ self.keyed.hash(bytes).0;
     }
 

@@ -17,45 +17,45 @@ use super::policy;
 use super::trace::Trace;
 use crate::sys;
 
-/// The row of what no policy can beat.
+/// Row name of the optimal policy.
 pub(crate) const OPTIMUM: &str = "optimum";
-/// SIEVE as its paper has it.
+/// Row name of the reference SIEVE simulation.
 pub(crate) const SIEVE: &str = "sieve-simulated";
-/// S3-FIFO as its paper has it.
+/// Row name of the reference S3-FIFO simulation.
 pub(crate) const S3FIFO: &str = "s3fifo-simulated";
 
-/// One trace at one size.
+/// Results of replaying one trace at one capacity.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Replayed {
     /// The trace's name.
     pub(crate) trace: String,
-    /// Per cent of its distinct keys.
+    /// Capacity as a percentage of the trace's distinct keys.
     pub(crate) percent: f64,
-    /// Entries asked for.
+    /// Configured capacity in entries.
     pub(crate) capacity: usize,
-    /// Accesses.
+    /// Number of accesses in the trace.
     pub(crate) accesses: usize,
-    /// Hits per access.
+    /// Hit ratio by contender.
     pub(crate) ratios: BTreeMap<String, f64>,
-    /// Entries held at the end.
+    /// Final entry count by contender.
     pub(crate) resident: BTreeMap<String, usize>,
 }
 
 impl Replayed {
-    /// `OLTP@1%`.
+    /// Returns a label such as `OLTP@1%`.
     #[must_use]
     pub(crate) fn label(&self) -> String {
         format!("{}@{}%", self.trace, self.percent)
     }
 
-    /// Whether a contender held more than it was told, by more than a few entries in a large cache.
+    /// Returns whether a contender exceeded its capacity by more than 1 %.
     #[must_use]
     pub(crate) fn holds_too_much(&self, name: &str) -> bool {
         self.resident.get(name).is_some_and(|&held| held > self.capacity + self.capacity / 100)
     }
 }
 
-/// One thing to do: a trace, a size, and who replays it.
+/// One replay of a trace at one capacity.
 struct Job<'a> {
     result: usize,
     trace: &'a Trace,
@@ -69,17 +69,15 @@ enum Who {
     Contender(usize),
 }
 
-/// From a trace and a size to hits.
+/// A simulated policy. Takes a trace and a capacity, and returns the number of hits.
 type Policy = fn(&[u32], usize) -> u64;
 
-/// Policies that are not contenders.
+/// Reference policies, which are simulated instead of run as contenders.
 const SIMULATED: [(&str, Policy); 3] =
     [(OPTIMUM, policy::optimum), (SIEVE, policy::sieve), (S3FIFO, policy::s3fifo)];
 
-/// Replays every trace at every size. Ratios do not depend on speed, so several go at a time.
-///
-/// # Errors
-/// When a contender can't be made, or the user wants to stop.
+/// Replays every trace at every capacity. Hit ratios do not depend on timing, so replays run in
+/// parallel.
 pub(crate) fn measure(
     traces: &[Trace],
     percents: &[f64],
@@ -107,12 +105,12 @@ pub(crate) fn measure(
             jobs.extend(whos.chain(contenders.map(Who::Contender)).map(job));
         }
     }
-    // The longest begin first, so that none is left over at the end.
+    // Workers pop the longest jobs first, so that no long job is left running alone at the end.
     jobs.sort_by_key(|job| job.trace.accesses.len());
     let (jobs, done) = (Mutex::new(jobs), Mutex::new(results));
     let failed = Mutex::new(None);
     let next = || {
-        let poisoned = "no worker panics with the lock";
+        let poisoned = "lock should not be poisoned";
         jobs.lock().expect(poisoned).pop().filter(|_| failed.lock().expect(poisoned).is_none())
     };
     thread::scope(|scope| {
@@ -120,7 +118,7 @@ pub(crate) fn measure(
             scope.spawn(|| {
                 while let Some(job) = next() {
                     if let Err(error) = replay(&job, &entrants, &done, step) {
-                        *failed.lock().expect("no worker panics with the lock") = Some(error);
+                        *failed.lock().expect("lock should not be poisoned") = Some(error);
                     }
                 }
             });
@@ -163,7 +161,7 @@ fn replay(
     Ok(())
 }
 
-/// The mean over all traces at one size, for each contender.
+/// Returns each contender's mean hit ratio over all traces at one capacity.
 #[must_use]
 pub(crate) fn mean(replayed: &[Replayed], percent: f64) -> BTreeMap<String, f64> {
     let rows: Vec<_> = replayed.iter().filter(|row| row.percent == percent).collect();
@@ -182,7 +180,7 @@ mod tests {
     fn every_contender_stays_at_or_below_the_optimum_where_it_keeps_to_its_size() {
         let accesses: Vec<u32> = (0..30_000_u32).map(|n| n.wrapping_mul(n) % 997).collect();
         let trace = Trace::new("squares".into(), accesses);
-        let replayed = measure(&[trace], &[10.0, 50.0], &|_| {}).expect("measured");
+        let replayed = measure(&[trace], &[10.0, 50.0], &|_| {}).expect("replay should succeed");
         assert_eq!(replayed.len(), 2);
         for row in &replayed {
             assert_eq!(row.ratios.len(), SIMULATED.len() + 7);

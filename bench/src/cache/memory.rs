@@ -12,25 +12,22 @@ use super::contender::{self, Capacity, Kind};
 use super::workload;
 use crate::sys;
 
-/// Bytes of the key and of the value.
+/// Combined size of the key and the value.
 const PAYLOAD_BYTES: f64 = 16.0;
 
-/// One contender's memory.
+/// Memory overhead of one contender.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Weighed {
-    /// Who.
+    /// The contender's name.
     #[serde(skip)]
     pub(crate) name: &'static str,
-    /// Bytes per entry beyond key and value.
+    /// Bytes per entry, excluding the key and the value.
     pub(crate) bytes: f64,
-    /// Entries that were there.
+    /// Number of entries after filling.
     pub(crate) resident: usize,
 }
 
-/// Fills every contender in turn.
-///
-/// # Errors
-/// When one can't be made, or the user wants to stop.
+/// Fills each contender and measures its overhead.
 pub(crate) fn measure(
     seed: u64,
     entries: usize,
@@ -71,12 +68,16 @@ mod tests {
 
     #[test]
     fn a_plain_map_of_numbers_takes_what_its_table_takes() {
-        let weighed = measure(1, 20_000, &|_| {}).expect("measured");
-        let plain = weighed.iter().find(|row| row.name == contender::PLAIN).expect("it is there");
+        let weighed = measure(1, 20_000, &|_| {}).expect("measurement should succeed");
+        let plain = weighed
+            .iter()
+            .find(|row| row.name == contender::PLAIN)
+            .expect("HashMap should have a row");
         assert_eq!(plain.resident, 20_000);
-        // A power of two of slots, at most 7 of 8 taken, of 16 bytes and one of control.
+        // The table has a power-of-two number of slots and a maximum load factor of 7/8. Each slot
+        // takes 16 bytes plus one control byte.
         let table = 32_768.0 * 17.0 / 20_000.0 - PAYLOAD_BYTES;
-        assert!((plain.bytes - table).abs() < 1.0, "{} for {table}", plain.bytes);
+        assert!((plain.bytes - table).abs() < 1.0, "measured {}, expected {table}", plain.bytes);
         assert!(weighed.iter().all(|row| row.bytes > 1.0 && row.bytes < 2_000.0), "{weighed:?}");
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! Results go to stdout as tables or one JSON object, and progress goes to stderr. SVG charts are
 //! optional. Start with [`workload`] and [`types`] (workloads), [`contender`] (caches) and
-//! [`mod@slice`] (benchmark loops), then [`speed`], [`memory`] and [`hit_ratio`] (measurements), and
-//! [`results`] and [`targets`] (reporting).
+//! [`mod@slice`] (benchmark loops), then [`speed`], [`memory`] and [`hit_ratio`] (measurements),
+//! and [`results`] and [`targets`] (reporting).
 //!
 //! Contenders are interleaved within each round, and results are medians over rounds. Resident
 //! entries are counted, not assumed. No measurement is repeated or discarded because of its result.
@@ -43,19 +43,16 @@ use crate::{Output, machine};
 
 pub(crate) use self::allocator::Counting;
 
-/// An odd number, so that the median is a round that happened.
+/// Odd, so that the median is the result of an actual round.
 const ROUNDS_DEFAULT: u16 = 5;
-/// The same with `--quick`.
 const ROUNDS_QUICK: u16 = 1;
-/// Long beside the microseconds of a run and the milliseconds of a scheduler.
+/// Much longer than a batch of operations (microseconds) or a scheduler time slice (milliseconds).
 const SLICE_MS_DEFAULT: u64 = 400;
-/// The same with `--quick`.
 const SLICE_MS_QUICK: u64 = 50;
-/// As the figures of other caches are usually given.
+/// The size at which other caches usually publish their results.
 const KEYS_DEFAULT: u32 = 1_000_000;
-/// The same with `--quick`.
 const KEYS_QUICK: u32 = 100_000;
-/// Each trace is cut to so many accesses with `--quick`.
+/// Length to which `--quick` truncates each trace.
 const ACCESSES_QUICK: usize = 60_000;
 
 /// Options of the cache benchmark.
@@ -119,7 +116,7 @@ fn percent(text: &str) -> Result<f64, String> {
     Err("the size must be greater than 0 and at most 100 percent".to_owned())
 }
 
-/// Parts about speed with text keys.
+/// Throughput scenarios with string keys.
 const WITH_TEXT: [Part; 7] = [
     Part::HotBorrow,
     Part::HotClone,
@@ -129,7 +126,7 @@ const WITH_TEXT: [Part; 7] = [
     Part::Storm,
     Part::TtlCost,
 ];
-/// Parts about speed with numbers as keys.
+/// Throughput scenarios with integer keys.
 const WITH_NUMBERS: [Part; 3] = [Part::HotBorrowU64, Part::HotCloneU64, Part::ZipfResidentU64];
 
 impl Options {
@@ -158,12 +155,10 @@ impl Options {
     }
 }
 
-/// Measures and prints. Always `true`: nothing can get lost here.
-///
-/// # Errors
-/// When something can't be measured, read or written, or the user wants to stop.
+/// Runs the benchmark and prints the results. Always returns `true` on success, because this
+/// benchmark cannot lose records.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
-    // Before anything is measured: a wrong folder should not cost the run.
+    // Fail on an invalid directory before spending time on measurements.
     if let Some(folder) = &options.plot {
         chart::prepare(folder)?;
     }
@@ -179,7 +174,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// What hit ratios are measured on; empty if they aren't.
+/// Loads the access traces, or none if the hit ratio scenario is not selected.
 fn traces(options: &Options) -> anyhow::Result<Vec<trace::Trace>> {
     if !options.runs(Part::HitRatio) {
         return Ok(Vec::new());
@@ -201,7 +196,7 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
         hits: Vec::new(),
         targets: Vec::new(),
     };
-    // First, while nothing else is in memory.
+    // Measure memory first, before other scenarios allocate.
     if options.runs(Part::BytesPerEntry) {
         let progress = RefCell::new(Progress::new(10));
         let step = |what: &str| progress.borrow_mut().step(&format!("bytes_per_entry {what}"));
@@ -237,7 +232,8 @@ fn setting(options: &Options, effort: &Effort) -> Setting {
     }
 }
 
-/// A generous guess of steps: the bar may end early.
+/// Runs the selected throughput scenarios. The step count is an upper bound, so the progress bar
+/// may end early.
 fn speed_parts(options: &Options, effort: &Effort, results: &mut Results) -> anyhow::Result<()> {
     let wanted = |parts: &[Part]| -> Vec<Part> {
         parts.iter().copied().filter(|&part| options.runs(part)).collect()

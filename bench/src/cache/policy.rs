@@ -5,19 +5,19 @@
 
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 
-/// Belady's optimum with bypass: of what is there and what just came, the one that is asked for
-/// last (or never again) goes.
+/// Simulates Belady's optimum with bypass: among the resident keys and the new one, evicts the key
+/// whose next use is furthest away.
 #[must_use]
 pub(crate) fn optimum(trace: &[u32], size: usize) -> u64 {
-    /// Later than any place in a trace.
+    /// Greater than any position in a trace.
     const NEVER: u32 = u32::MAX;
     let mut seen = HashMap::new();
     let mut next_use = vec![NEVER; trace.len()];
     for (at, key) in trace.iter().enumerate().rev() {
-        let at32 = u32::try_from(at).expect("invariant: traces are shorter");
+        let at32 = u32::try_from(at).expect("invariant: trace positions fit in a u32");
         next_use[at] = seen.insert(key, at32).unwrap_or(NEVER);
     }
-    // What each resident's next use is. The heap also holds uses that are past: those are skipped.
+    // Maps each resident key to its next use. Outdated heap entries are skipped when popped.
     let mut residents: HashMap<u32, u32> = HashMap::new();
     let (mut heap, mut hits) = (BinaryHeap::new(), 0);
     for (&key, &next) in trace.iter().zip(&next_use) {
@@ -33,8 +33,8 @@ pub(crate) fn optimum(trace: &[u32], size: usize) -> u64 {
     hits
 }
 
-/// SIEVE (Zhang and others, 2024): a queue that hits do not reorder; a hand goes from old to new,
-/// clears marks, and evicts the first entry without one.
+/// Simulates SIEVE (Zhang et al., 2024). Hits do not reorder the queue. A hand moves from the
+/// oldest entry to the newest, clears visited bits and evicts the first unvisited entry.
 #[must_use]
 pub(crate) fn sieve(trace: &[u32], size: usize) -> u64 {
     let mut sieve = Sieve { places: HashMap::new(), nodes: Vec::new(), newest: None, hand: None };
@@ -45,11 +45,11 @@ struct Sieve {
     places: HashMap<u32, usize>,
     nodes: Vec<Node>,
     newest: Option<usize>,
-    /// Where the hand looks next; from the oldest if nowhere.
+    /// The next node to examine, or `None` to start from the oldest.
     hand: Option<usize>,
 }
 
-/// A place in the queue.
+/// A node of the doubly linked queue.
 #[derive(Clone, Copy)]
 struct Node {
     key: u32,
@@ -79,7 +79,7 @@ impl Sieve {
         false
     }
 
-    /// Makes a place free.
+    /// Evicts one entry and returns its slot.
     fn evict(&mut self) -> usize {
         let mut at = self.hand.unwrap_or_else(|| self.oldest());
         while std::mem::take(&mut self.nodes[at].marked) {
@@ -98,7 +98,7 @@ impl Sieve {
         at
     }
 
-    /// Found by a walk: the hand reaches the end once per round.
+    /// Finds the oldest node by walking the list, which is needed only once per pass of the hand.
     fn oldest(&self) -> usize {
         let mut at = self.newest.expect("invariant: there is an entry to evict");
         while let Some(older) = self.nodes[at].older {
@@ -108,15 +108,16 @@ impl Sieve {
     }
 }
 
-/// S3-FIFO (Yang and others, 2023): a small queue of newcomers (a tenth), a main queue, and a ghost
-/// queue as long as the main one; two bits of frequency; newcomers asked for twice more move on.
+/// Simulates S3-FIFO (Yang et al., 2023) with a small queue of 10 % of the capacity, a main queue,
+/// a ghost queue as long as the main queue, and two-bit frequencies. Entries that are hit twice in
+/// the small queue move to the main queue.
 #[must_use]
 pub(crate) fn s3fifo(trace: &[u32], size: usize) -> u64 {
     let mut s3 = S3Fifo::new(size);
     trace.iter().filter(|&&key| s3.access(key)).count() as u64
 }
 
-/// Frequencies count up to this.
+/// Saturation value of the frequency counters.
 const FREQUENCY_MAX: u8 = 3;
 
 struct S3Fifo {
@@ -125,7 +126,7 @@ struct S3Fifo {
     frequencies: HashMap<u32, u8>,
     small: VecDeque<u32>,
     main: VecDeque<u32>,
-    /// Keys with the number of their eviction; a key that came back leaves its old place behind.
+    /// Evicted keys with their eviction number. A readmitted key leaves an outdated item behind.
     ghosts: VecDeque<(u32, u64)>,
     ghost_numbers: HashMap<u32, u64>,
     evictions: u64,
@@ -182,7 +183,8 @@ impl S3Fifo {
 
     fn evict_main(&mut self) {
         while let Some(key) = self.main.pop_front() {
-            let frequency = self.frequencies.get_mut(&key).expect("invariant: queued is resident");
+            let frequency =
+                self.frequencies.get_mut(&key).expect("invariant: queued keys are resident");
             if *frequency == 0 {
                 self.frequencies.remove(&key);
                 return;
@@ -214,7 +216,7 @@ mod tests {
     use super::*;
     use crate::keys::SplitMix;
 
-    /// Tries every choice: what can be kept out of what is there and what came.
+    /// Returns the best hit count found by trying every eviction choice.
     fn exhaustive(trace: &[u32], size: usize, kept: &[u32]) -> u64 {
         let Some((key, rest)) = trace.split_first() else { return 0 };
         if kept.contains(key) {
@@ -232,7 +234,7 @@ mod tests {
                 exhaustive(rest, size, &kept)
             })
             .max()
-            .expect("something can go")
+            .expect("pool should not be empty")
     }
 
     #[test]
@@ -262,13 +264,14 @@ mod tests {
 
     #[test]
     fn policies_do_what_their_papers_say() {
-        // SIEVE: 1 is marked and stays, 2 goes; then 1 has lost its mark, but the hand has passed.
+        // SIEVE: 1 was visited, so 2 is evicted. That clears 1's bit, but the hand has already
+        // passed it.
         assert_eq!(sieve(&[1, 2, 1, 3, 1, 3], 2), 3);
-        // A loop larger than the cache gives plain S3-FIFO and SIEVE nothing.
+        // A loop larger than the cache gets no hits from plain S3-FIFO or SIEVE.
         let round: Vec<u32> = (0..20).cycle().take(2_000).collect();
         assert_eq!((s3fifo(&round, 10), sieve(&round, 10)), (0, 0));
         assert!(optimum(&round, 10) > 900);
-        // What comes back from the ghosts goes to the main queue, out of the way of newcomers.
+        // A key found in the ghost queue enters the main queue, where a scan cannot evict it.
         let scan = (0..).flat_map(|n| [7, 7, 7, 100 + 2 * n, 101 + 2 * n]);
         let trace: Vec<u32> = scan.take(5_000).collect();
         assert!(s3fifo(&trace, 3) > 2_900);

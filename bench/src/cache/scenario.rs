@@ -37,7 +37,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// Its name in output.
+    /// Returns the name used in the output.
     #[must_use]
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -57,7 +57,7 @@ impl Part {
         }
     }
 
-    /// What it is, for people.
+    /// Returns the heading of the scenario's table and chart.
     #[must_use]
     pub(crate) fn title(self) -> &'static str {
         match self {

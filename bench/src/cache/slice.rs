@@ -3,7 +3,7 @@
 //! A loop follows a pregenerated access sequence and measures throughput, hit ratio and
 //! per-operation latency. Its own overhead (reading four bytes of the sequence and the key, plus
 //! one hash) is reported as the contender `driver`. Threads are not pinned to cores. The stop flag
-//! is checked every [`RUN`] operations, and keys and results are opaque to the optimiser.
+//! is checked every [`BATCH`] operations, and keys and results are opaque to the optimiser.
 
 use std::hint::black_box;
 use std::sync::Barrier;
@@ -19,83 +19,82 @@ use super::types::{Key, Value};
 use super::workload::{Sequence, WRITE_MARK};
 use crate::sys;
 
-/// Operations between two looks at the stop mark: some microseconds.
+/// Operations between checks of the stop flag. A batch takes a few microseconds.
 const RUN: usize = 1_024;
-/// One operation in so many is timed; a prime, so that it does not beat with patterns in the work.
+/// One in this many operations is timed. Prime, to avoid aliasing with patterns in the workload.
 const SAMPLE_EVERY: usize = 37;
-/// Latencies beyond it count as it.
+/// Longer latencies are clamped to this value.
 const LATENCY_NANOS_MAX: u64 = 10_000_000_000;
-/// Removals between two looks at the clock: half a microsecond at a million a second.
+/// Maximum removals between two clock reads.
 const REMOVES_AT_ONCE: u64 = 4;
 
-/// What is done in a slice.
+/// The operation that a slice repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// Reads that copy nothing.
+    /// Read without cloning.
     Borrow,
-    /// Reads that take a handle.
+    /// Read and clone the value's handle.
     Clone,
-    /// Reads; a miss is filled. Marked steps of the sequence overwrite instead.
+    /// Read, and fill after a miss. Steps marked with [`WRITE_FLAG`] overwrite instead.
     GetOrInsert,
 }
 
-/// One slice of work.
+/// The parameters of one slice.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan<'a, K: Key, V: Value> {
     pub(crate) keys: &'a [K],
     pub(crate) values: &'a [V],
     pub(crate) sequence: &'a Sequence,
-    /// Where in the sequence the first thread begins.
+    /// The first thread's starting position in the sequence.
     pub(crate) start: usize,
     pub(crate) work: Work,
     pub(crate) threads: usize,
     pub(crate) time: Duration,
-    /// Whether single operations are timed; a hot key is so fast that it would show.
+    /// Whether to time single operations. Hot-key reads are so fast that timing lowers their
+    /// throughput.
     pub(crate) timed: bool,
 }
 
-/// What a slice gave.
+/// The results of one slice.
 #[derive(Clone, Debug)]
 pub(crate) struct Slice {
-    /// Millions of operations a second, of all threads together.
+    /// Millions of operations per second, summed over all threads.
     pub(crate) mops: f64,
-    /// Operations, and the processor time they took: of a thread that waits less than of the wall.
     pub(crate) operations: u64,
+    /// CPU time, which is less than the elapsed time if a thread was blocked.
     pub(crate) cpu_nanos: u64,
-    /// Reads, and how many of them found something.
     pub(crate) reads: u64,
     pub(crate) hits: u64,
-    /// Of single operations, if they were timed.
+    /// Latencies of single operations, if they were timed.
     pub(crate) nanos: Histogram<u64>,
 }
 
 impl Slice {
-    /// Nanoseconds of processor time per operation.
+    /// Returns the CPU nanoseconds per operation.
     #[must_use]
     pub(crate) fn cpu_per_operation(&self) -> f64 {
         self.cpu_nanos as f64 / self.operations as f64
     }
 }
 
-/// What a storm gave.
+/// The results of a slice with concurrent removals.
 #[derive(Clone, Debug)]
 pub(crate) struct Storm {
-    /// The reader's part.
     pub(crate) reader: Slice,
-    /// Millions of removals a second.
+    /// Millions of removals per second.
     pub(crate) removes: f64,
 }
 
-/// A histogram of nanoseconds.
+/// Returns an empty histogram for latencies in nanoseconds.
 #[must_use]
 pub(crate) fn nanos() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("invariant: bounds are constants")
+    Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("invariant: the bounds are valid")
 }
 
-/// What one operation was: a write, or a read that hit or missed.
+/// `None` for a write, or whether a read was a hit.
 type Outcome = Option<bool>;
 
-/// Runs a slice.
+/// Runs one slice on `plan.threads` threads.
 pub(super) fn run<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
@@ -115,10 +114,11 @@ pub(super) fn run<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
             .collect();
         ready.wait();
         thread::sleep(plan.time);
-        // Relaxed: threads only have to see it some time.
+        // Relaxed: the threads only need to see the flag eventually.
         stop.store(true, Ordering::Relaxed);
-        let parts = threads.into_iter().map(|thread| thread.join().expect("no loop panics"));
-        parts.reduce(add).expect("invariant: there is a thread")
+        let parts =
+            threads.into_iter().map(|thread| thread.join().expect("worker thread panicked"));
+        parts.reduce(add).expect("invariant: a plan has at least one thread")
     })
 }
 
@@ -128,11 +128,11 @@ fn add(mut sum: Slice, part: Slice) -> Slice {
     sum.cpu_nanos += part.cpu_nanos;
     sum.reads += part.reads;
     sum.hits += part.hits;
-    sum.nanos.add(part.nanos).expect("invariant: the same bounds");
+    sum.nanos.add(part.nanos).expect("invariant: the histograms have the same bounds");
     sum
 }
 
-/// One thread's share, with a loop compiled for each kind of work.
+/// Runs one thread's loop. Each operation has its own monomorphised loop.
 fn work<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
@@ -181,7 +181,7 @@ fn spin(
         hits += u64::from(outcome == Some(true));
     };
     let (began, cpu_began) = (Instant::now(), sys::thread_cpu_nanos());
-    // At least once, however short the slice is on a busy machine.
+    // Run at least one batch, even if the slice ended before this thread was scheduled.
     loop {
         let first = start + operations;
         if timed {
@@ -215,7 +215,7 @@ fn nanos_since(before: Instant) -> u64 {
     u64::try_from(before.elapsed().as_nanos()).unwrap_or(LATENCY_NANOS_MAX)
 }
 
-/// One reader that fills what it misses, beside one thread that removes at a pace.
+/// Runs one reader that fills after misses, and one thread that removes keys at a fixed rate.
 pub(super) fn storm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
@@ -226,7 +226,8 @@ pub(super) fn storm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     thread::scope(|scope| {
         let (stop, ready) = (&stop, &ready);
         let remover = scope.spawn(move || {
-            // Half a sequence away from the reader, whose keys it must not run ahead of.
+            // Start half a sequence away, so that keys are not removed just before the reader needs
+            // them.
             let start = plan.start + plan.sequence.len() / 2;
             let at = |step| &plan.keys[(plan.sequence.at(start + step) & !WRITE_MARK) as usize];
             ready.wait();
@@ -238,12 +239,13 @@ pub(super) fn storm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
         });
         ready.wait();
         let reader = work(contender, plan, plan.start, stop);
-        timer.join().expect("it only sleeps");
-        Storm { reader, removes: remover.join().expect("no loop panics") }
+        timer.join().expect("timer thread panicked");
+        Storm { reader, removes: remover.join().expect("remover thread panicked") }
     })
 }
 
-/// Does `action` so often a second, or as often as it can; returns millions a second.
+/// Calls `action` at up to `per_second` calls per second. Returns the achieved rate in millions per
+/// second.
 fn paced(per_second: u64, stop: &AtomicBool, action: impl Fn(usize)) -> f64 {
     let began = Instant::now();
     let mut done = 0_u64;
@@ -252,7 +254,7 @@ fn paced(per_second: u64, stop: &AtomicBool, action: impl Fn(usize)) -> f64 {
         if stop.load(Ordering::Relaxed) {
             return done as f64 / elapsed / 1e6;
         }
-        // A wanted number of up to some 10^9 fits both types.
+        // The count stays below about 10^9, which both types represent exactly.
         let due = (elapsed * per_second as f64) as u64;
         for _ in 0..due.saturating_sub(done).min(REMOVES_AT_ONCE) {
             action(done as usize);
@@ -261,7 +263,7 @@ fn paced(per_second: u64, stop: &AtomicBool, action: impl Fn(usize)) -> f64 {
     }
 }
 
-/// What reading the clock twice costs: every timed operation has this much too much, about.
+/// Returns the median cost of two clock reads, which is included in every timed operation.
 #[must_use]
 pub(crate) fn timer_nanos() -> u64 {
     let mut nanos = nanos();

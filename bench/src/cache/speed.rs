@@ -18,16 +18,17 @@ use super::workload::Sequence;
 use crate::stats::median;
 use crate::sys;
 
-/// Entries beside the hot one.
+/// Number of entries in the hot-key scenarios.
 const HOT_ENTRIES: usize = 1_000;
-/// Where all keys shall be resident there is room for a quarter more: shards don't fill evenly.
+/// Capacity relative to the key count when all keys must stay resident. The headroom allows for
+/// unevenly filled shards.
 const ROOM_PERCENT: usize = 125;
-/// Room where there is little: a tenth of the keys.
+/// Eviction scenarios have capacity for one tenth of the keys.
 const LITTLE_ROOM_DIVISOR: usize = 10;
-/// Removals a second in a storm.
+/// Removals per second in the storm scenario.
 pub(crate) const STORM_REMOVES: u64 = 1_000_000;
 
-/// How thoroughly to measure.
+/// Round count, slice duration, thread counts and seed of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Effort {
     pub(crate) rounds: usize,
@@ -36,13 +37,13 @@ pub(crate) struct Effort {
     pub(crate) seed: u64,
 }
 
-/// Keys with their values.
+/// Keys and their values.
 pub(crate) struct Material<K, V> {
     pub(crate) keys: Vec<K>,
     pub(crate) values: Vec<V>,
 }
 
-/// A contender and what it did.
+/// A contender and its accumulated measurements.
 struct Subject<K: Key, V: Value> {
     name: &'static str,
     kind: Kind,
@@ -55,25 +56,23 @@ struct Subject<K: Key, V: Value> {
     calm: Vec<f64>,
     reads: u64,
     hits: u64,
-    /// Where in the sequence it goes on: nothing is asked for again before the sequence repeats.
+    /// Position in the sequence at which the next slice starts, so that no accesses are repeated
+    /// until the sequence wraps.
     cursor: usize,
 }
 
-/// One part.
+/// The workload and cache size of one scenario.
 struct Stage<'a, K: Key, V: Value> {
     material: &'a Material<K, V>,
     sequence: Sequence,
     part: Part,
     work: Work,
     capacity: usize,
-    /// Keys put in beforehand.
+    /// Number of keys to preload.
     filled: usize,
 }
 
-/// Runs a part.
-///
-/// # Errors
-/// When a contender can't be made, or the user wants to stop.
+/// Runs one scenario and returns a row per contender.
 pub(crate) fn measure<K: Key, V: Value>(
     part: Part,
     material: &Material<K, V>,
@@ -103,7 +102,7 @@ pub(crate) fn measure<K: Key, V: Value>(
     Ok(subjects.into_iter().map(|subject| (subject.name, subject.row(&stage))).collect())
 }
 
-/// Bounds that can't be written to, or never evict, have no place where that is the work.
+/// Returns whether a contender supports the writes or eviction that a scenario needs.
 fn takes_part(part: Part, kind: Kind) -> bool {
     match part {
         Part::Mixed95 | Part::Mixed80 => matches!(kind, Kind::Ours | Kind::Peer | Kind::Candidate),
@@ -147,7 +146,7 @@ fn prepare<K: Key, V: Value>(
     cache.preload(&keys[..stage.filled], &values[..stage.filled]);
     cache.settle();
     if stage.filled == 0 {
-        // Until what is there no longer depends on having begun empty.
+        // Warm up until the contents no longer depend on the cache having started empty.
         let warm = (0..stage.sequence.len() / 2).map(|step| stage.sequence.at(step));
         for index in warm.map(|drawn| (drawn & !super::workload::WRITE_MARK) as usize) {
             if cache.borrow(&keys[index]).is_none() {
@@ -170,7 +169,7 @@ fn prepare<K: Key, V: Value>(
     })
 }
 
-/// One contender's share of a round.
+/// Runs one contender's slices for one round.
 fn play<K: Key, V: Value>(subject: &mut Subject<K, V>, stage: &Stage<'_, K, V>, effort: &Effort) {
     let plan = |start, threads, timed| Plan {
         keys: &stage.material.keys,
@@ -191,7 +190,7 @@ fn play<K: Key, V: Value>(subject: &mut Subject<K, V>, stage: &Stage<'_, K, V>, 
         subject.removes.push(storm.removes);
         subject.count(1, &storm.reader);
         subject.time(&storm.reader);
-        // Brought back, so that each round begins alike.
+        // Restore the removed entries, so that every round starts from the same state.
         let Material { keys, values } = stage.material;
         for (key, value) in keys.iter().zip(values) {
             if subject.cache.borrow(key).is_none() {
@@ -274,7 +273,8 @@ mod tests {
             Part::Storm,
             Part::TtlCost,
         ] {
-            let rows = measure(part, &material, &effort, &|_| {}).expect("measured");
+            let rows =
+                measure(part, &material, &effort, &|_| {}).expect("measurement should succeed");
             assert_eq!(rows[0].0, contender::WEFT);
             for (name, row) in rows {
                 assert!(row.mops.values().all(|&mops| mops > 0.0), "{part:?} {name}: {row:?}");

@@ -10,38 +10,37 @@ use super::hit_ratio::{self, Replayed};
 use super::results::{Results, Row, RowKind};
 use super::scenario::Part;
 
-/// Points that a hit ratio may be below moka's.
+/// Maximum amount by which Weft's hit ratio may be below moka's.
 const BELOW_MOKA_MAX: f64 = 0.003;
-/// Points that a trace's ratio may be below the best policy's.
+/// Maximum amount by which Weft's hit ratio on any trace may be below the best policy's.
 const BELOW_BEST_MAX: f64 = 0.03;
-/// Policies that hit ratios are compared with.
+/// Policies that Weft's hit ratios are compared with.
 const POLICIES: [&str; 5] =
     ["moka", "quick_cache", "foyer-s3fifo", hit_ratio::S3FIFO, hit_ratio::SIEVE];
-/// Nanoseconds within which 99.9 % of a storm's reads shall end.
+/// Maximum p99.9 read latency in the storm scenario.
 const STORM_P999_NS_MAX: f64 = 2_000.0;
-/// Nanoseconds that a check of the expiry may add to a hit: a look at the coarse clock.
+/// Maximum cost of the expiry check on a hit, which reads the coarse clock.
 const TTL_NS_MAX: f64 = 8.0;
-/// Nanoseconds that a bound on staleness may add to a hit.
+/// Maximum cost of the bounded staleness check on a hit.
 const MAX_STALENESS_NS_MAX: f64 = 30.0;
-/// Bytes beyond key and value.
+/// Maximum bytes per entry, excluding the key and the value.
 const BYTES_MAX: f64 = 96.0;
-/// Microseconds that it takes to make a cache.
+/// Maximum time to create a cache.
 const CACHE_US_MAX: f64 = 100.0;
-/// Microseconds that it takes to invalidate a tag, with as many waiting for a sweep as there may be.
+/// Maximum time to invalidate a tag, with the maximum number of tags awaiting a sweep.
 const TAG_US_MAX: f64 = 1.0;
 
-/// One demand.
+/// A performance target and its measured value.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Target {
-    /// What is compared.
+    /// Description of the measured quantity.
     pub(crate) what: String,
-    /// The value that has to be reached, or not passed.
+    /// The threshold.
     pub(crate) needed: f64,
-    /// Whether more is better.
+    /// Whether the threshold is a minimum instead of a maximum.
     pub(crate) at_least: bool,
-    /// What was measured.
     pub(crate) measured: f64,
-    /// Whether it holds.
+    /// Whether the target is met.
     pub(crate) holds: bool,
 }
 
@@ -54,7 +53,7 @@ impl Target {
         Self { what: what.into(), needed, at_least: false, measured, holds: measured <= needed }
     }
 
-    /// A line of the table.
+    /// Formats the target as a table row.
     #[must_use]
     pub(crate) fn line(&self) -> String {
         let Self { what, needed, measured, .. } = self;
@@ -64,7 +63,7 @@ impl Target {
     }
 }
 
-/// All demands that the results speak of.
+/// Evaluates every target whose scenario ran.
 #[must_use]
 pub(crate) fn check(results: &Results) -> Vec<Target> {
     let mut targets = Vec::new();
@@ -92,7 +91,7 @@ pub(crate) fn check(results: &Results) -> Vec<Target> {
     targets
 }
 
-/// The rows of a part, ours apart.
+/// The rows of one scenario, with Weft's row singled out.
 struct Rows<'a> {
     weft: &'a Row,
     all: &'a [(&'static str, Row)],
@@ -112,12 +111,12 @@ impl<'a> Rows<'a> {
         self.all.iter().map(|(_, row)| row).filter(|row| row.kind == RowKind::Peer)
     }
 
-    /// Ours as a multiple of another's.
+    /// Returns Weft's throughput divided by that of the named contender.
     fn against(&self, name: &str, threads: usize) -> Option<f64> {
         Some(self.weft.mops(threads)? / self.row(name)?.mops(threads)?)
     }
 
-    /// Ours as a multiple of the fastest peer's.
+    /// Returns Weft's throughput divided by that of the fastest eligible competitor.
     fn against_best(&self, threads: usize, admits: impl Fn(&Row) -> bool) -> Option<f64> {
         let peers = self.peers().filter(|row| admits(row)).filter_map(|row| row.mops(threads));
         let best = peers.fold(0.0, f64::max);
@@ -162,7 +161,7 @@ fn zipf(rows: &Rows<'_>) -> Vec<Target> {
 fn mixed(part: Part, rows: &Rows<'_>) -> Vec<Target> {
     let name = part.name();
     let moka = rows.row("moka").and_then(|row| row.hit_ratio);
-    // A peer counts if it keeps to its capacity and hits as often as moka does.
+    // A competitor is eligible if it stays within its capacity and matches moka's hit ratio.
     let admits = |row: &Row| {
         let reaches =
             moka.zip(row.hit_ratio).is_none_or(|(moka, own)| own >= moka - BELOW_MOKA_MAX);
@@ -205,9 +204,9 @@ fn storm(rows: &Rows<'_>) -> Vec<Target> {
     [speed, tail, best, pace].into_iter().flatten().collect()
 }
 
-/// What checks add to a hit, with one thread.
+/// Returns the targets for the single-threaded cost that expiry and staleness checks add to a hit.
 fn checks(rows: &Rows<'_>) -> Vec<Target> {
-    // Of processor time: a difference of few nanoseconds drowns in whatever else runs.
+    // Compare CPU time, because other load would hide a few nanoseconds of elapsed time.
     let nanos = |row: &Row| row.cpu_ns.get("1").copied();
     let added = |name: &str, max| {
         let added = nanos(rows.row(name)?)? - nanos(rows.weft)?;
@@ -240,7 +239,8 @@ fn hit_ratios(replayed: &[Replayed]) -> Vec<Target> {
     targets
 }
 
-/// How far behind the best policy that counts Weft is where it is furthest behind.
+/// Returns the target for Weft's largest deficit, over all traces, against the best eligible
+/// policy.
 fn worst(
     replayed: &[Replayed],
     whom: &str,

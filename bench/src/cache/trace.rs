@@ -9,26 +9,26 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 
-/// What names of trace files end in.
+/// File name suffix of traces.
 const SUFFIX: &str = ".u32.zst";
-/// Accesses read at most; larger files are refused: they would not fit beside the caches.
+/// Longer traces are rejected, because they would not fit in memory together with the caches.
 const ACCESSES_MAX: usize = 200_000_000;
-/// Bytes of an access.
+/// Encoded size of one access.
 const ACCESS_BYTES: usize = 4;
 
-/// One trace.
+/// A recorded sequence of key accesses.
 #[derive(Debug)]
 pub(crate) struct Trace {
-    /// The file's name without its suffix.
+    /// The file name without its suffix.
     pub(crate) name: String,
-    /// Keys in the order they were asked for.
+    /// Keys in access order.
     pub(crate) accesses: Vec<u32>,
-    /// Different keys among them.
+    /// Number of distinct keys.
     pub(crate) distinct: usize,
 }
 
 impl Trace {
-    /// From accesses with whatever numbers.
+    /// Creates a trace. The keys need not be numbered densely.
     #[must_use]
     pub(crate) fn new(name: String, accesses: Vec<u32>) -> Self {
         let mut keys = accesses.clone();
@@ -38,10 +38,7 @@ impl Trace {
     }
 }
 
-/// All traces of a folder, by name, each cut after `accesses_max`.
-///
-/// # Errors
-/// When the folder can't be read or has none, or a file is not what it should be.
+/// Loads all traces in a directory, sorted by name and truncated to `accesses_max` accesses.
 pub(crate) fn load_all(folder: &Path, accesses_max: Option<usize>) -> anyhow::Result<Vec<Trace>> {
     let mut names = Vec::new();
     for entry in
@@ -76,7 +73,9 @@ fn load(path: &Path, accesses_max: usize) -> anyhow::Result<Vec<u32>> {
         "the trace length is not a multiple of 4 bytes"
     );
     ensure!(!bytes.is_empty(), "the trace is empty");
-    let number = |chunk: &[u8]| u32::from_le_bytes(chunk.try_into().expect("invariant: 4 bytes"));
+    let number = |chunk: &[u8]| {
+        u32::from_le_bytes(chunk.try_into().expect("invariant: chunks have 4 bytes"))
+    };
     Ok(bytes.chunks_exact(ACCESS_BYTES).map(number).collect())
 }
 
@@ -85,29 +84,30 @@ mod tests {
     use super::*;
 
     fn write(folder: &Path, name: &str, bytes: &[u8]) {
-        let packed = zstd::encode_all(bytes, 1).expect("it packs");
-        fs::write(folder.join(name), packed).expect("it is written");
+        let packed = zstd::encode_all(bytes, 1).expect("compress trace");
+        fs::write(folder.join(name), packed).expect("write trace");
     }
 
     #[test]
     fn traces_are_read_as_they_were_written_and_cut_where_asked() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("create temporary directory");
         let numbers = [5_u32, 7, 5, u32::MAX];
         write(folder.path(), "b.u32.zst", &numbers.map(u32::to_le_bytes).concat());
         write(folder.path(), "a.u32.zst", &1_u32.to_le_bytes());
-        fs::write(folder.path().join("README.md"), "no trace").expect("it is written");
-        let traces = load_all(folder.path(), None).expect("they are read");
+        fs::write(folder.path().join("README.md"), "no trace").expect("write file");
+        let traces = load_all(folder.path(), None).expect("load traces");
         let [a, b] = &traces[..] else { panic!("{traces:?}") };
         assert_eq!((&a.name[..], &a.accesses[..]), ("a", &[1][..]));
         assert_eq!((&b.accesses[..], b.distinct), (&numbers[..], 3));
-        let cut = load_all(folder.path(), Some(2)).expect("they are read");
+        let cut = load_all(folder.path(), Some(2)).expect("load truncated traces");
         assert_eq!(cut[1].accesses, [5, 7]);
     }
 
     #[test]
     fn what_is_no_trace_is_an_error_that_names_the_file() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let complaint = || format!("{:#}", load_all(folder.path(), None).expect_err("none"));
+        let folder = tempfile::tempdir().expect("create temporary directory");
+        let complaint =
+            || format!("{:#}", load_all(folder.path(), None).expect_err("loading should fail"));
         assert!(complaint().contains("no files named *.u32.zst"));
         write(folder.path(), "odd.u32.zst", &[1, 2, 3, 4, 5]);
         assert!(
@@ -115,7 +115,7 @@ mod tests {
             "{}",
             complaint()
         );
-        fs::write(folder.path().join("odd.u32.zst"), b"not zstd").expect("it is written");
+        fs::write(folder.path().join("odd.u32.zst"), b"not zstd").expect("write file");
         assert!(complaint().contains("odd.u32.zst"));
     }
 }

@@ -7,31 +7,31 @@ use std::borrow::Borrow;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// Bytes of a text key.
+/// Length of a string key.
 pub(super) const TEXT_BYTES: usize = 24;
-/// Bytes of a block.
+/// Length of a block value.
 pub(super) const BLOCK_BYTES: usize = 256;
 
-/// A text key as the work holds it: in place, so that reading it costs the work little.
+/// A string key, stored inline so that the benchmark loop can read it cheaply.
 pub(crate) type Text = [u8; TEXT_BYTES];
 
-/// A value of 256 bytes.
+/// A shared 256-byte value.
 pub(crate) type Block = Arc<[u8]>;
 
-/// A key.
+/// A key type that every contender can use.
 pub(crate) trait Key: Copy + Eq + Hash + Send + Sync + 'static {
-    /// What a cache keeps.
+    /// The type that a cache stores.
     type Owned: Borrow<Self::Look> + Clone + Eq + Hash + Send + Sync + 'static;
-    /// What a cache is asked with.
+    /// The borrowed type used for lookups.
     type Look: Eq + Hash + ?Sized;
-    /// The bytes, for a cache whose keys are bytes.
+    /// The byte representation, for caches with byte-string keys.
     type Bytes<'a>: AsRef<[u8]>;
 
-    /// A copy to keep.
+    /// Returns an owned copy to insert.
     fn owned(&self) -> Self::Owned;
-    /// To ask with.
+    /// Borrows the key for a lookup.
     fn look(&self) -> &Self::Look;
-    /// As bytes.
+    /// Returns the key's bytes.
     fn bytes(&self) -> Self::Bytes<'_>;
 }
 
@@ -77,9 +77,9 @@ impl Key for u64 {
     }
 }
 
-/// A value.
+/// A value type that every contender can store.
 pub(crate) trait Value: Clone + Send + Sync + 'static {
-    /// Something read from the value itself, so that a hit has to fetch it.
+    /// Reads one byte of the value, so that a hit must fetch it from memory.
     fn touch(&self) -> u8;
 }
 

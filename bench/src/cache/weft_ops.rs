@@ -15,36 +15,32 @@ use super::speed::Effort;
 use crate::stats::median;
 use crate::sys;
 
-/// Caches of one round, as a process with a namespace for each of its tables has.
+/// Caches created per round, as in a process with one namespace per database table.
 const CACHES: usize = 1_000;
-/// Tagged entries that stay while others' tags are invalidated.
+/// Tagged entries that remain cached while unrelated tags are invalidated.
 const ENTRIES: u32 = 100_000;
-/// Tags of one round: as many as can wait for a sweep.
+/// Tags invalidated per round: the maximum that can await a sweep.
 const TAGS: u32 = 1_000_000;
-/// Prefixes of one round: as many as can wait for a sweep, however long they are.
+/// Prefixes invalidated per round: the maximum that can await a sweep, regardless of their length.
 const PREFIXES: u32 = 10_000;
-/// Entries that one invalidation covers.
+/// Entries that match one bulk invalidation.
 const COVERED: u32 = 1_000_000;
 
-/// What calls cost that only Weft has, in microseconds.
+/// Cost per call of Weft-specific operations, in microseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct OwnCosts {
-    /// Making a cache with default settings.
+    /// Creating a cache with default settings.
     pub(crate) cache_us: f64,
-    /// Invalidating a tag here, in a million calls, sweeps beside them included.
+    /// A local tag invalidation, averaged over a million calls with concurrent sweeps.
     pub(crate) tag_us: f64,
-    /// The same with prefixes, in ten thousand calls.
+    /// A local prefix invalidation, averaged over ten thousand calls.
     pub(crate) prefix_us: f64,
-    /// One invalidation here that covers a million entries, by tag, prefix and pattern.
-    /// It wakes the thread that sweeps: on a busy machine that one may have the processor first, for
-    /// milliseconds.
+    /// One local invalidation that matches a million entries, by tag, prefix and pattern. It wakes
+    /// the sweeper thread, which may preempt the caller for milliseconds on a busy machine.
     pub(crate) million_us: [f64; 3],
 }
 
-/// Measures all in turn.
-///
-/// # Errors
-/// When no mesh can be started, or the user wants to stop.
+/// Measures each operation once per round and returns the medians.
 pub(crate) fn measure(effort: &Effort, step: &dyn Fn(&str)) -> anyhow::Result<OwnCosts> {
     let runtime = Builder::new_current_thread().build()?;
     let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
@@ -82,14 +78,14 @@ pub(crate) fn measure(effort: &Effort, step: &dyn Fn(&str)) -> anyhow::Result<Ow
 
 type Way = fn(&Cache<u32>) -> Result<(), PublishError>;
 
-/// What drops everything that [`fill`] stores.
+/// Invalidations that match every entry stored by [`fill`].
 const WAYS: [Way; 3] = [
     |cache| cache.invalidate_tag("all").local(),
     |cache| cache.invalidate_prefix("key").local(),
     |cache| cache.invalidate_pattern("key*").local(),
 ];
 
-/// Microseconds for each of so many caches, which are all there at the end.
+/// Creates `count` caches that exist at the same time. Returns the microseconds per cache.
 fn make(mesh: &Mesh, round: usize, count: usize) -> anyhow::Result<f64> {
     let names: Vec<String> = (0..count).map(|number| format!("own-{round}-{number}")).collect();
     let begin = Instant::now();
@@ -99,7 +95,7 @@ fn make(mesh: &Mesh, round: usize, count: usize) -> anyhow::Result<f64> {
     Ok(micros / count as f64)
 }
 
-/// Stores so many entries, each with a tag of its own and one that all have.
+/// Stores `entries` entries, each with one unique tag and one shared tag.
 fn fill(cache: &Cache<u32>, entries: u32) {
     for number in 0..entries {
         let own = [&b"held"[..], &number.to_le_bytes()].concat();
@@ -114,11 +110,11 @@ fn key(number: u32) -> [u8; 7] {
     [b'k', b'e', b'y', a, b, c, d]
 }
 
-/// Microseconds for each of so many calls, which are given different bytes.
+/// Calls `call` with distinct arguments. Returns the microseconds per call.
 fn time(calls: u32, call: impl Fn([u8; 4]) -> Result<(), PublishError>) -> f64 {
     let begin = Instant::now();
     for number in 0..calls {
-        call(number.to_le_bytes()).expect("invariant: it has four bytes");
+        call(number.to_le_bytes()).expect("invariant: four bytes are within the length limit");
     }
     begin.elapsed().as_secs_f64() * 1e6 / f64::from(calls)
 }
@@ -129,10 +125,10 @@ mod tests {
 
     #[test]
     fn calls_take_some_time_and_leave_what_they_do_not_name() {
-        let runtime = Builder::new_current_thread().build().expect("a runtime");
-        let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).expect("a mesh");
-        assert!(make(&mesh, 0, 10).expect("there is room") > 0.0);
-        let cache = mesh.cache("tagged").expect("there is room");
+        let runtime = Builder::new_current_thread().build().expect("build runtime");
+        let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).expect("start mesh");
+        assert!(make(&mesh, 0, 10).expect("create caches") > 0.0);
+        let cache = mesh.cache("tagged").expect("create cache");
         let left = || (0..1_000).filter(|&number| cache.get(key(number)).is_some()).count();
         fill(&cache, 1_000);
         assert!(time(10_000, |tag| cache.invalidate_tag(tag).local()) > 0.0);

@@ -7,30 +7,30 @@
 use super::types::{BLOCK_BYTES, Block, Text};
 use crate::keys::{self, SplitMix};
 
-/// The skew of popularity: the key of rank r is asked for in proportion to r^-0.99.
+/// Zipf exponent: the key of rank r is accessed with probability proportional to r^-0.99.
 pub(crate) const SKEW: f64 = 0.99;
-/// Set in a step of a sequence that overwrites instead of reading.
+/// Set in steps that overwrite the key instead of reading it.
 pub(crate) const WRITE_MARK: u32 = 1 << 31;
-/// A sequence has about so many steps per key: several times what any contender goes through
-/// before the next slice begins elsewhere.
+/// Approximate sequence length per key. It is several times what any contender consumes in a slice.
 const STEPS_PER_KEY: usize = 4;
-/// Sequences of one key are short enough for the first-level cache.
+/// Length of a single-key sequence, which fits in the L1 cache.
 const STEPS_HOT: usize = 1_024;
 
-/// Indices of keys, in the order in which they are asked for; goes round.
+/// A cyclic sequence of key indices in access order.
 pub(crate) struct Sequence {
-    /// A power of two, so that going round is a mask.
+    /// The length is a power of two, so that wrapping around is a bit mask.
     steps: Box<[u32]>,
 }
 
 impl Sequence {
-    /// Always the key with index 0.
+    /// Returns a sequence that always accesses key 0.
     #[must_use]
     pub(crate) fn hot() -> Self {
         Self { steps: vec![0; STEPS_HOT].into() }
     }
 
-    /// Zipf over `keys` keys; `writes` of the steps are marked.
+    /// Returns a Zipf-distributed sequence over `keys` keys, in which the fraction `writes` of the
+    /// steps overwrite.
     #[must_use]
     pub(crate) fn zipf(seed: u64, keys: usize, writes: f64) -> Self {
         let places = shuffled(seed, keys);
@@ -43,21 +43,21 @@ impl Sequence {
         Self { steps: steps.collect() }
     }
 
-    /// Steps until it repeats.
+    /// Returns the number of steps before the sequence repeats.
     pub(crate) fn len(&self) -> usize {
         self.steps.len()
     }
 
-    /// What is asked for at a step.
+    /// Returns the key index and write flag at `step`.
     #[inline]
     pub(crate) fn at(&self, step: usize) -> u32 {
         self.steps[step & (self.steps.len() - 1)]
     }
 }
 
-/// The numbers below `count` in random order.
+/// Returns a random permutation of `0..count`.
 fn shuffled(seed: u64, count: usize) -> Vec<u32> {
-    let count = u32::try_from(count).expect("invariant: far fewer keys");
+    let count = u32::try_from(count).expect("invariant: the key count fits in a u32");
     let mut random = SplitMix(!seed);
     let mut places: Vec<u32> = (0..count).collect();
     for last in (1..places.len()).rev() {
@@ -66,13 +66,13 @@ fn shuffled(seed: u64, count: usize) -> Vec<u32> {
     places
 }
 
-/// Uniform in [0, 1).
+/// Returns a uniform random number in [0, 1).
 fn unit(random: &mut SplitMix) -> f64 {
     (random.next() >> 11) as f64 / (1_u64 << 53) as f64
 }
 
-/// Draws ranks from 0 with probability in proportion to (rank + 1)^-skew, exactly: rejection
-/// inversion (Hoermann and Derflinger, 1996), for a skew other than 1.
+/// Exact sampler of zero-based ranks with probability proportional to (rank + 1)^-skew. Uses
+/// rejection-inversion (Hoermann and Derflinger, 1996) and requires a skew other than 1.
 struct Zipf {
     ranks: f64,
     skew: f64,
@@ -91,7 +91,7 @@ impl Zipf {
         zipf
     }
 
-    /// The integral of x^-skew, up to a constant.
+    /// Returns the integral of x^-skew, up to a constant.
     fn area(&self, x: f64) -> f64 {
         (x.powf(1.0 - self.skew) - 1.0) / (1.0 - self.skew)
     }
@@ -112,21 +112,21 @@ impl Zipf {
     }
 }
 
-/// `count` text keys.
+/// Returns `count` string keys.
 #[must_use]
 pub(crate) fn text_keys(seed: u64, count: usize) -> Vec<Text> {
     keys::generate(seed, count)
 }
 
-/// `count` numbers as keys, all different.
+/// Returns `count` distinct integer keys.
 #[must_use]
 pub(crate) fn number_keys(seed: u64, count: usize) -> Vec<u64> {
     let mut random = SplitMix(seed);
     (0..count).map(|_| random.next()).collect()
 }
 
-/// One block for each key. All contenders hold the same blocks, so that they fit into memory side
-/// by side and take turns.
+/// Returns one value per key. All contenders share these blocks, so that they fit in memory
+/// together and can be interleaved.
 #[must_use]
 pub(crate) fn blocks(count: usize) -> Vec<Block> {
     (0..count).map(|number| Block::from([number.to_le_bytes()[0]; BLOCK_BYTES])).collect()
@@ -148,7 +148,7 @@ mod tests {
         for rank in [0, 1, 2, 9, 99] {
             let expected = DRAWS as f64 * weight(rank) / total;
             let off = (f64::from(counts[rank]) - expected).abs();
-            // Five standard deviations of a count, for a fixed seed.
+            // The tolerance is five standard deviations, and the seed is fixed.
             assert!(off < 5.0 * expected.sqrt(), "rank {rank}: {} of {expected}", counts[rank]);
         }
     }

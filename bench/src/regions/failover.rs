@@ -18,28 +18,28 @@ use weft::{Cache, Gateway, Mesh};
 use super::{ANY_PORT, GATEWAYS, PATIENCE, SETTLES, join, link_key};
 use crate::stats;
 
-/// What makes this program a gateway.
+/// Hidden subcommand that runs a gateway process.
 pub(crate) const CHILD_COMMAND: &str = "gateway-child";
-/// For how long records are timed after the kill.
+/// How long delivery times are measured after the kill.
 const WATCHED: Duration = Duration::from_secs(5);
 
-/// Which gateway is killed.
+/// The role of the gateway to kill.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Victim {
-    /// Of the two in `us`, the one that imports.
+    /// The importing gateway of the two in `us`.
     Importing,
-    /// Of the two in `eu`, the one that it imports from.
+    /// The exporting gateway of the two in `eu`.
     Serving,
-    /// The only one of a region between them. There is a way through another.
+    /// The only gateway of an intermediate region. Another region provides a second route.
     Hub,
 }
 
-/// What came of some trials.
+/// Outage durations over a series of trials.
 #[derive(Debug, Serialize)]
 pub(super) struct Gaps {
     pub(super) median_ms: f64,
     pub(super) worst_ms: f64,
-    /// Trials in which a value was dropped that nobody had changed.
+    /// Number of trials in which an unchanged cache entry was flushed.
     pub(super) flushes: u32,
 }
 
@@ -48,7 +48,7 @@ struct Task {
     region: String,
     number: usize,
     seed: Option<SocketAddr>,
-    /// Other regions, and where they are dialled.
+    /// The other regions and the addresses at which to dial them.
     links: Vec<(String, Vec<SocketAddr>)>,
 }
 
@@ -59,7 +59,7 @@ struct Status {
     exported: u64,
 }
 
-/// Is a gateway until its input ends, and answers each line of that with its status.
+/// Runs a gateway until stdin closes, and prints its status for each line of input.
 pub(crate) fn child(task: &str) -> anyhow::Result<()> {
     let Task { region, number, seed, links } = serde_json::from_str(task)?;
     let runtime = tokio::runtime::Runtime::new()?;
@@ -79,7 +79,7 @@ pub(crate) fn child(task: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A gateway, which is killed when this is dropped.
+/// A gateway process that is killed when dropped.
 struct Process(Child, BufReader<ChildStdout>);
 
 impl Process {
@@ -132,10 +132,11 @@ impl Region {
     }
 }
 
-/// How long it takes until a key that one invalidates is gone from the other, to a millisecond or two.
+/// Invalidates a key in `from` and returns the time until it disappears from `to`, with a
+/// resolution of 1-2 ms.
 async fn cross(from: &Cache<()>, to: &Cache<()>, key: u64) -> anyhow::Result<Duration> {
     let (key, began) = (key.to_be_bytes(), Instant::now());
-    // Where this fails the next key has its turn at once.
+    // If the fill is rejected, this returns immediately and the caller tries the next key.
     to.reserve(key).fill(());
     from.invalidate(key).await?;
     while to.get(key).is_some() {
@@ -148,7 +149,8 @@ async fn cross(from: &Cache<()>, to: &Cache<()>, key: u64) -> anyhow::Result<Dur
     Ok(began.elapsed())
 }
 
-/// Kills one when records have crossed for so long. Returns the longest gap, and whether there was a flush.
+/// Kills a gateway `after` the start of the measurement. Returns the longest delivery time and
+/// whether the cache was flushed.
 async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, bool)> {
     let (mut eu, mut us, mut hubs);
     if victim == Victim::Hub {
@@ -172,7 +174,7 @@ async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, boo
     let gateways = match victim {
         Victim::Importing => &mut us.gateways,
         Victim::Serving => &mut eu.gateways,
-        // Of two ways the first by name is taken.
+        // Of two routes, the one with the first region name is used.
         Victim::Hub => &mut hubs[0].gateways,
     };
     let has_carried = |status: Status| status.imported + status.exported > 0;
@@ -189,11 +191,11 @@ async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, boo
     Ok((longest, to.get("kept").is_none()))
 }
 
-/// So many trials, one after another.
+/// Runs `trials` trials sequentially.
 pub(super) async fn measure(victim: Victim, trials: u32) -> anyhow::Result<Gaps> {
     let (mut gaps, mut flushes) = (Vec::new(), 0);
     for number in 1..=trials {
-        // Each at another point between the gateways' timers.
+        // Kill the gateway at a different phase of the gateways' timers in each trial.
         let (gap, is_flushed) =
             trial(victim, Duration::from_secs(1) * number / (trials + 1)).await?;
         gaps.push(gap.as_secs_f64() * 1e3);

@@ -40,11 +40,12 @@ pub(crate) struct Options {
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const PEERS: usize = 4;
 const GATEWAYS: usize = 2;
-/// Paced writes of the region that is behind: so many at once, so often. One of each is waited for.
+/// Background writes in the lagging region per tick. The last write of each burst awaits an
+/// acknowledgement.
 const PACED_AT_ONCE: u64 = 50;
 const PACED_EVERY: Duration = Duration::from_millis(5);
 const PACED_FOR: Duration = Duration::from_secs(5);
-/// How long a gateway is there before the next one is ended: by then it knows as much as that one.
+/// Time for a standby gateway to learn everything that the active one knows.
 const SETTLES: Duration = Duration::from_secs(15);
 const CALM: Duration = Duration::from_secs(20);
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -53,18 +54,18 @@ const LIMIT_BYTES: usize = 8 << 30;
 #[derive(Debug, Serialize)]
 struct Figures {
     entries: u64,
-    /// Records a second that a region took in which had been cut off.
+    /// Records per second that a region imported after its link was resumed.
     caught_up_per_second: f64,
-    /// What 99 % of the acknowledged writes within that region took at most, in microseconds, before that and meanwhile.
+    /// p99 latency of acknowledged writes within that region, before and during the catch-up.
     write_p99_us: f64,
     catching_up_write_p99_us: f64,
-    /// How old a peer took the other region to be at most, 99 % of the time, in milliseconds.
+    /// p99 lag of a peer's horizon for the other region.
     horizon_p99_ms: f64,
-    /// The longest time without a record from the other region after a gateway was killed.
+    /// The longest time without a record from the other region after a gateway was killed, by role.
     importing_killed: Gaps,
     serving_killed: Gaps,
     hub_killed: Gaps,
-    /// Values of 100 bytes a second that a region copied which had none.
+    /// 100-byte values per second copied into an empty region.
     copied_per_second: f64,
 }
 
@@ -107,7 +108,6 @@ async fn join(region: &str, number: usize, seed: Option<SocketAddr>) -> anyhow::
     Ok(builder.seeds(seed.map(|seed| seed.to_string())).start().await?)
 }
 
-/// One region.
 struct Region {
     name: &'static str,
     meshes: Vec<Mesh>,
@@ -129,7 +129,7 @@ impl Region {
         Ok(Self { name, meshes, gateways: Vec::new() })
     }
 
-    /// Starts a gateway, which listens and connects with those of the other region.
+    /// Starts a gateway on peer `index` that listens and dials the gateways of `other`.
     async fn add_gateway(&mut self, place: usize, other: &Self) -> anyhow::Result<()> {
         let gateway = Gateway::builder(&self.meshes[place]).carry(["users", "carts"]);
         let gateway = gateway.link(other.name, link_key());
@@ -139,7 +139,7 @@ impl Region {
         Ok(())
     }
 
-    /// A peer that is no gateway.
+    /// Returns a peer that is not a gateway.
     fn peer(&self) -> &Mesh {
         &self.meshes[PEERS - 1]
     }
@@ -149,8 +149,8 @@ impl Region {
     }
 }
 
-/// Writes 10,000 keys a second until `done`, and waits for the acknowledgement of another peer now and then. Returns what 99 % of these
-/// took at most, in microseconds.
+/// Invalidates 10,000 keys per second until `done`, and waits for one peer to acknowledge the last
+/// key of each burst. Returns the p99 latency of those writes in microseconds.
 async fn write_p99<T>(mesh: &Mesh, done: impl Future<Output = T>) -> anyhow::Result<(f64, T)> {
     let mut done = pin!(done);
     let (mut times, mut ticks, mut number) = (Histogram::<u64>::new(3)?, interval(PACED_EVERY), 0);
@@ -177,7 +177,7 @@ async fn arrived(from: &Region, to: &Region) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How old a peer takes another region to be at most, 99 % of a calm time, in milliseconds.
+/// Returns the p99 lag, in milliseconds, of `observer`'s horizon for `source` while both are idle.
 async fn horizon_p99(of: &Region, at: &Region) -> anyhow::Result<f64> {
     let horizon = at.peer().regions().await?.horizon([of.name])?;
     sleep(SETTLES).await;
@@ -198,7 +198,7 @@ async fn open(region: &Region) -> anyhow::Result<Vec<Replicated<Vec<u8>>>> {
     Ok(all)
 }
 
-/// Values a second that reach all peers of a region which had none.
+/// Returns the rate, in values per second, at which all peers of an empty region receive a copy.
 async fn copy_rate(from: &Region, to: &mut Region, entries: u64) -> anyhow::Result<f64> {
     to.gateways.clear();
     let (here, value) = (open(from).await?, vec![7; 100]);
@@ -255,7 +255,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         write_p99(us.peer(), async { arrived(&eu, &us).await.map(|()| began.elapsed()) }).await?;
     let caught_up_per_second = entries as f64 / caught_up?.as_secs_f64();
 
-    // Side by side: they wait for most of their time.
+    // The trials mostly wait, so they can run concurrently.
     let [importing, serving, hub] = [Victim::Importing, Victim::Serving, Victim::Hub]
         .map(|victim| tokio::spawn(failover::measure(victim, options.takeovers)));
     let (importing_killed, serving_killed) = (importing.await??, serving.await??);
@@ -274,10 +274,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     })
 }
 
-/// Measures, and prints what came of it.
-///
-/// # Errors
-/// When a peer can't start, or something does not arrive.
+/// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     summary::run(measure(options), options.output)
 }

@@ -36,40 +36,41 @@ pub(crate) struct Options {
     output: Output,
 }
 
-/// Peers beside the one that writes.
+/// Number of peers other than the writer.
 const OTHERS: usize = 4;
-/// Writers at a time.
+/// Number of concurrent writer tasks.
 const WRITERS: u64 = 1_024;
-/// Keys that are read again and again, and how often.
+/// Number of keys that the latency measurements cycle through.
 const HOT_KEYS: u64 = 1_000;
+/// Reads per round.
 const READS: u64 = 5_000_000;
-/// Paced writes: so many at once, so often, and for how long where nothing else says so.
+/// Writes per tick when measuring write latency.
 const PACED_AT_ONCE: u64 = 20;
 const PACED_EVERY: Duration = Duration::from_millis(2);
 const PACED_FOR: Duration = Duration::from_secs(5);
-/// A namespace may take so much.
+/// Size limit of the replicated namespace.
 const LIMIT_BYTES: usize = 8 << 30;
 
 #[derive(Debug, Serialize)]
 struct Figures {
     entries: u64,
     value_bytes: u16,
-    /// Invalidations a second, until all other peers had applied them.
+    /// Invalidation rate, measured until all other peers have applied them.
     invalidations_per_second: f64,
-    /// Writes a second, the same way.
+    /// Write rate, measured in the same way.
     writes_per_second: f64,
-    /// The same of Redis with as many replicas, by one client that sends a thousand at a time; none where it is not
-    /// installed.
+    /// Write rate of Redis with the same number of replicas and one client that pipelines 1,000
+    /// commands. `None` if Redis is not installed.
     redis_writes_per_second: Option<f64>,
-    /// Values a second that a joiner copied.
+    /// Rate at which a joining replica copied values.
     copied_per_second: f64,
-    /// What 99 % of 10,000 writes a second took at most, in microseconds, before that and while another one copied.
+    /// p99 write latency at 10,000 writes per second, before and while a replica joins.
     write_p99_us: f64,
     copying_write_p99_us: f64,
-    /// What a read takes, and one of a cache.
+    /// Read latency of the replicated namespace, and of a cache for comparison.
     read_ns: f64,
     cache_read_ns: f64,
-    /// Memory of an entry beside its key and value.
+    /// Memory per entry, excluding the key and the value.
     entry_bytes: f64,
 }
 
@@ -108,7 +109,7 @@ async fn join(name: &str, seed: Option<&Mesh>) -> anyhow::Result<Mesh> {
     Ok(mesh)
 }
 
-/// Once it has all that others hold.
+/// Opens the replicated namespace and waits until it is synchronised.
 async fn hold(mesh: &Mesh) -> anyhow::Result<Replicated<Vec<u8>>> {
     Ok(mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?)
 }
@@ -117,7 +118,8 @@ fn key(number: u64) -> [u8; 8] {
     number.to_be_bytes()
 }
 
-/// Runs `write` for each number, by many writers, and waits until another peer has applied all.
+/// Calls `write` for `0..count` from concurrent tasks. Returns the calls per second, measured until
+/// all other peers have applied them.
 async fn rate<F>(
     mesh: &Mesh,
     count: u64,
@@ -147,8 +149,8 @@ where
     Ok(count as f64 / begin.elapsed().as_secs_f64())
 }
 
-/// Writes 10,000 values a second, one after another as they are due, until `done`. Returns what 99 % of them took at
-/// most, in microseconds from when they were due.
+/// Writes 10,000 values per second until `done`. Returns the p99 latency in microseconds, measured
+/// from each write's scheduled time.
 async fn write_p99<T>(
     held: &Replicated<Vec<u8>>,
     value: &[u8],
@@ -178,7 +180,7 @@ async fn write_p99<T>(
     Ok((times.value_at_quantile(0.99) as f64, done))
 }
 
-/// Bytes of memory that this process has touched.
+/// Returns the resident set size of this process in bytes.
 fn resident() -> anyhow::Result<f64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -188,7 +190,7 @@ fn resident() -> anyhow::Result<f64> {
     Ok(kib.parse::<f64>()? * 1024.0)
 }
 
-/// Bytes of memory that one more holder takes for the values.
+/// Returns the memory that one additional replica uses for the values.
 async fn copy_bytes(seed: &Mesh) -> anyhow::Result<f64> {
     let mesh = join("weighed", Some(seed)).await?;
     let before = resident()?;
@@ -198,7 +200,7 @@ async fn copy_bytes(seed: &Mesh) -> anyhow::Result<f64> {
     Ok(bytes)
 }
 
-/// Nanoseconds of one read, the least of some rounds.
+/// Returns the nanoseconds per read in the fastest of five rounds.
 fn read_time(mut read: impl FnMut(u64)) -> f64 {
     let round = |read: &mut dyn FnMut(u64)| {
         let begin = Instant::now();
@@ -236,10 +238,11 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     if let Some(lacks) = copies.iter().find(|copy| copy.len() as u64 != entries) {
         bail!("a replica has only {} of {entries} values", lacks.len());
     }
-    // Before any copy is dropped: its memory would be used again, or given back meanwhile.
+    // Measure before dropping any replica, because its memory could be reused or released during
+    // the measurement.
     let own = f64::from(options.bytes) + size_of::<u64>() as f64;
     let entry_bytes = copy_bytes(&first).await? / entries as f64 - own;
-    // What follows is measured beside one other peer.
+    // The remaining measurements keep only one of the other peers.
     drop(copies);
     for other in others.drain(1..) {
         other.leave().await;
@@ -259,7 +262,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     for number in 0..HOT_KEYS {
         users.reserve(key(number)).fill(Arc::clone(&value));
     }
-    // Both give a copy; that of the bytes takes an allocation, so both are only looked at.
+    // Cloning a `Vec` allocates, unlike cloning the cache's `Arc`, so borrow the replicated value.
     let cache_read_ns = read_time(|number| drop(black_box(users.get(key(number)))));
     let read_ns = read_time(|number| drop(black_box(held.with(key(number), Vec::len))));
     let value = vec![7; options.bytes.into()];
@@ -287,10 +290,7 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     })
 }
 
-/// Measures, and prints what came of it.
-///
-/// # Errors
-/// When a peer can't start, or values are missing.
+/// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     summary::run(measure(options), options.output)
 }

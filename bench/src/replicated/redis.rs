@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use crate::server::{Server, unavailable};
 use crate::task::System;
 
-/// Commands that are sent before their answers are looked for.
+/// Commands sent before reading their responses.
 const AT_ONCE: u64 = 1_000;
 
 struct Client {
@@ -27,7 +27,7 @@ impl Client {
         Ok(self.stream.get_mut().write_all(commands)?)
     }
 
-    /// The next answer, a line.
+    /// Reads a single-line response.
     fn answer(&mut self) -> anyhow::Result<String> {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
@@ -54,10 +54,8 @@ fn put(out: &mut Vec<u8>, words: &[&[u8]]) {
     }
 }
 
-/// Writes a second until all replicas have them; `None` where Redis is not installed.
-///
-/// # Errors
-/// When a server does not start, or says something else than it should.
+/// Returns the writes per second, measured until all replicas have them, or `None` if Redis is not
+/// installed.
 pub(crate) fn writes_per_second(
     count: u64,
     value: &[u8],

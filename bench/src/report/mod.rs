@@ -14,13 +14,13 @@ use crate::network;
 use crate::stats::{Latency, NANOS_PER_MICRO, median, real, rounded};
 use crate::task::{Quantiles, Wire};
 
-/// Bytes by records.
+/// Returns the bytes per record.
 #[must_use]
 pub(crate) fn per_record(bytes: u64, records: u64) -> f64 {
     rounded(real(bytes) / real(records.max(1)), 2)
 }
 
-/// Two processes' traffic together.
+/// Returns the combined traffic of two processes.
 #[must_use]
 pub(crate) const fn add_wire(a: Wire, b: Wire) -> Wire {
     Wire {
@@ -31,65 +31,66 @@ pub(crate) const fn add_wire(a: Wire, b: Wire) -> Wire {
     }
 }
 
-/// A receiver that does not have everything.
+/// A receiver that missed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Lacking {
-    /// Its number.
+    /// The process index.
     pub(crate) receiver: usize,
-    /// How many records it lacks.
+    /// Number of missing records.
     pub(crate) records: u64,
 }
 
-/// One system's figures, of one run or the medians of several.
+/// One system's results for one run, or the medians of several runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Figures {
-    /// Processes, without servers.
+    /// Number of processes, excluding servers.
     pub(crate) peers: usize,
-    /// How many of them published.
+    /// Number of publishing processes.
     pub(crate) publishers: usize,
-    /// Distinct keys published.
+    /// Number of distinct keys published.
     pub(crate) records: u64,
-    /// Keys that no publish call had taken when time was up, summed over rounds.
+    /// Keys that had not been published at the timeout, summed over rounds.
     pub(crate) unpublished: u64,
-    /// First publish until every receiver had applied all.
+    /// Time from the first publish until every receiver had applied every record.
     pub(crate) seconds: f64,
-    /// Records by seconds; 0 when not every receiver has every record.
+    /// Throughput, or 0 if any receiver missed a record.
     pub(crate) records_per_second: f64,
     /// Records not applied, summed over receivers and rounds.
     pub(crate) lost: u64,
-    /// Records of a killed origin that no survivor holds; no publisher is killed here.
+    /// Records of a killed origin that no survivor has. Always 0, because no publisher is killed.
     pub(crate) untold: u64,
     /// Records applied more than once, summed over receivers and rounds.
     pub(crate) duplicates: u64,
-    /// Records applied that nobody published, summed over receivers and rounds.
+    /// Records that were applied but never published, summed over receivers and rounds.
     pub(crate) extra: u64,
-    /// Who lacks what.
+    /// The receivers that missed records.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) lacking: Vec<Lacking>,
     /// Keys still in receivers' caches at the end.
     pub(crate) left_in_caches: u64,
-    /// Publish to application, over all records and receivers.
+    /// Publish-to-apply latency over all records and receivers.
     pub(crate) latency_us: Latency,
-    /// Bytes a receiver received and sent, per record, all headers and control traffic included.
+    /// Bytes that a receiver received and sent per record, including headers and control traffic.
     pub(crate) wire_bytes_per_record: Option<f64>,
-    /// The received part of it.
+    /// The received part of `wire_bytes_per_record`.
     pub(crate) wire_bytes_received_per_record: Option<f64>,
-    /// Bytes that went between the regions both ways, per record, all headers and control traffic included; none on loopback.
+    /// Bytes sent between regions in both directions per record, including headers and control
+    /// traffic. `None` on loopback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) link_bytes_per_record: Option<f64>,
-    /// Packets a receiver received and sent, per record.
+    /// Packets that a receiver received and sent per record.
     pub(crate) packets_per_record: Option<f64>,
-    /// Processor time of all processes, servers included, from the order to publish until complete.
+    /// CPU time of all processes, including servers, from the start of publishing until completion.
     pub(crate) cpu_seconds: f64,
-    /// The same per record, in microseconds.
+    /// CPU time per record.
     pub(crate) cpu_us_per_record: f64,
-    /// Cost of one publish to the calling thread, removal from the own cache included; the slowest
-    /// publisher's.
+    /// Duration of a publish call, including removal from the local cache, for the slowest
+    /// publisher.
     pub(crate) publish_ns: Option<Quantiles>,
 }
 
 impl Figures {
-    /// Works out what follows from the counts.
+    /// Computes the throughput and the per-record costs from the counts.
     pub(crate) fn derive_rates(&mut self, wire: Option<Wire>, receivers: u64) {
         let records = real(self.records.max(1));
         if self.seconds > 0.0 && self.is_whole() {
@@ -104,7 +105,7 @@ impl Figures {
             wire.map(|wire| per_record(wire.packets_in + wire.packets_out, 5));
     }
 
-    /// The median of each measurement and the sum of each fault.
+    /// Combines rounds by taking the median of each measurement and the sum of each error count.
     #[must_use]
     pub(crate) fn median(rounds: &[Self]) -> Option<Self> {
         let some = |value: fn(&Self) -> Option<f64>| median(rounds.iter().filter_map(value));
@@ -142,14 +143,14 @@ impl Figures {
         })
     }
 
-    /// Whether every receiver has every record that was to be published.
+    /// Returns whether every record was published and reached every receiver.
     #[must_use]
     pub(crate) const fn is_whole(&self) -> bool {
         self.lost == 0 && self.untold == 0 && self.unpublished == 0
     }
 }
 
-/// The median of one system's records a second by another's, round by round.
+/// Returns the median over rounds of `system`'s throughput divided by `base`'s.
 #[must_use]
 pub(crate) fn share(of: &[Figures], by: &[Figures]) -> Option<f64> {
     let pairs = of.iter().zip(by).filter(|(_, by)| by.records_per_second > 0.0);
@@ -157,8 +158,8 @@ pub(crate) fn share(of: &[Figures], by: &[Figures]) -> Option<f64> {
     Some(rounded(median(shares)?, 4))
 }
 
-/// How long it takes until all have confirmed a record, by how long it takes until one has applied it,
-/// round by round: medians.
+/// Returns the median over rounds of `system`'s p50 time until all receivers acknowledge a record,
+/// divided by `base`'s p50 publish-to-apply latency.
 #[must_use]
 pub(crate) fn acked_share(of: &[Figures], by: &[Figures]) -> Option<f64> {
     let pairs = of.iter().zip(by).filter(|(_, by)| by.latency_us.p50 > 0.0);
@@ -168,45 +169,39 @@ pub(crate) fn acked_share(of: &[Figures], by: &[Figures]) -> Option<f64> {
     Some(rounded(median(pairs.filter_map(share))?, 2))
 }
 
-/// A compared system: measured, or why not.
+/// The results of a compared system, or the reason why it was skipped.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Compared {
-    /// Its figures.
     Measured(Box<Figures>),
-    /// None.
-    Skipped {
-        /// Why.
-        skipped: String,
-    },
+    Skipped { skipped: String },
 }
 
-/// All about one rate: one JSON object.
+/// The results at one rate, printed as one JSON object.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
-    /// Records a second asked for; 0 is full speed.
+    /// Requested records per second, or 0 for full speed.
     pub(crate) rate: u64,
-    /// Rounds that the figures are medians of.
+    /// Number of rounds over which medians were taken.
     pub(crate) rounds: usize,
-    /// Weft's figures, on the top level; none when it was not among the systems.
+    /// Weft's results, flattened into the top level. `None` if Weft was not selected.
     #[serde(flatten)]
     pub(crate) weft: Option<Figures>,
-    /// The others', by name.
+    /// The results of the other systems, by name.
     pub(crate) peers_compared: BTreeMap<&'static str, Compared>,
-    /// Records a second of a sealed mesh by those of one in the clear, in the same round: the
-    /// median. None when not both were measured.
+    /// Median over rounds of encrypted throughput divided by unencrypted throughput. `None` unless
+    /// both were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sealed_share: Option<f64>,
-    /// The median time that a publisher waits until every receiver has confirmed its record, by the median
-    /// time from publish to application, in the same round. None when not both were measured.
+    /// Median over rounds of the p50 time until all receivers acknowledge a record, divided by the
+    /// p50 publish-to-apply latency. `None` unless both were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) acked_share: Option<f64>,
-    /// What the machine itself does, in the same rounds.
+    /// The raw UDP baseline, measured in the same rounds.
     pub(crate) floor: Floor,
-    /// What is between the processes; none on loopback.
+    /// Delay statistics of the simulated network. `None` on loopback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) network: Option<network::Figures>,
-    /// Where.
     pub(crate) machine: Machine,
     /// The commit this was built from, if known.
     pub(crate) commit: Option<String>,
@@ -215,7 +210,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Whether every system delivered everything.
+    /// Returns whether every system delivered every record.
     #[must_use]
     pub(crate) fn is_whole(&self) -> bool {
         self.weft.as_ref().is_none_or(Figures::is_whole)
@@ -225,7 +220,7 @@ impl Report {
             })
     }
 
-    /// For people.
+    /// Renders the report as a human-readable table.
     #[must_use]
     pub(crate) fn table(&self) -> String {
         let mut text = String::new();
@@ -325,7 +320,7 @@ fn row(text: &mut String, name: &str, figures: &Figures) {
     }
 }
 
-/// `1234567.8` as `1,234,568`.
+/// Formats `1234567.8` as `1,234,568`.
 #[must_use]
 pub(crate) fn thousands(value: f64) -> String {
     let digits = format!("{value:.0}");

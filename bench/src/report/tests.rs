@@ -38,7 +38,7 @@ fn report(weft: Option<Figures>) -> Report {
     }
 }
 
-/// All paths of an object, in order, without values.
+/// Collects the dotted path of every leaf in a JSON object.
 fn paths(value: &Value, prefix: &str, into: &mut Vec<String>) {
     let Value::Object(fields) = value else {
         into.push(prefix.to_owned());
@@ -77,7 +77,7 @@ const FIGURES: [&str; 22] = [
 
 #[test]
 fn the_json_has_the_fields_that_others_rely_on() {
-    let value = serde_json::to_value(report(Some(figures(1.0)))).expect("written");
+    let value = serde_json::to_value(report(Some(figures(1.0)))).expect("report should serialise");
     let mut found = Vec::new();
     paths(&value, "", &mut found);
     let own = FIGURES.iter();
@@ -111,7 +111,7 @@ fn the_json_has_the_fields_that_others_rely_on() {
 
 #[test]
 fn without_our_own_system_there_are_only_the_others() {
-    let value = serde_json::to_value(report(None)).expect("written");
+    let value = serde_json::to_value(report(None)).expect("report should serialise");
     assert_eq!(value.get("latency_us"), None);
     assert!(value["peers_compared"]["nats"]["latency_us"].is_object());
 }
@@ -119,7 +119,7 @@ fn without_our_own_system_there_are_only_the_others() {
 #[test]
 fn what_a_key_costs_is_compared_within_each_round() {
     let rounds = |seconds: &[f64]| seconds.iter().map(|&s| figures(s)).collect::<Vec<_>>();
-    // A machine that slows down to a half slows both.
+    // In the second round the machine runs at half speed, which affects both systems.
     let (clear, sealed) = (rounds(&[1.0, 2.0, 1.0]), rounds(&[1.25, 2.5, 1.0]));
     assert_eq!(share(&sealed, &clear), Some(0.8));
     assert_eq!(share(&sealed, &[]), None);
@@ -142,7 +142,7 @@ fn measurements_are_medians_and_faults_are_sums() {
     let mut rounds = [figures(1.0), figures(4.0), figures(2.0)];
     rounds[1].lost = 3;
     rounds[2].duplicates = 2;
-    let median = Figures::median(&rounds).expect("some rounds");
+    let median = Figures::median(&rounds).expect("rounds should not be empty");
     assert!((median.seconds - 2.0).abs() < f64::EPSILON);
     assert_eq!((median.lost, median.duplicates), (3, 2));
     assert!(!median.is_whole());

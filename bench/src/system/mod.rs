@@ -18,46 +18,33 @@ use crate::task::{self, Event, System, Task, Wire};
 
 pub(crate) use weft::App;
 
-/// A way to tell the others that a key has changed.
+/// The publishing side of a system.
 pub(crate) trait Publisher: Send {
-    /// Removes the key here and hands it to the system.
-    ///
-    /// # Errors
-    /// When the system refuses it.
+    /// Removes `key` from the local cache and publishes its invalidation.
     fn publish(&mut self, key: &Key) -> anyhow::Result<()>;
 
-    /// Lets go of what was held back to be sent together.
-    ///
-    /// # Errors
-    /// When the connection is gone.
+    /// Sends any buffered invalidations.
     fn flush(&mut self) -> anyhow::Result<()>;
 }
 
-/// Tells what a process has sent and received so far.
+/// Returns a process's cumulative traffic counters.
 pub(crate) type WireProbe = Box<dyn Fn() -> anyhow::Result<Wire>>;
 
-/// A way to hear which keys have changed.
+/// The receiving side of a system.
 pub(crate) trait Receiver: Send {
-    /// What tells this receiver's traffic, to be used on another thread.
-    ///
-    /// # Errors
-    /// When the connection can't be shared.
+    /// Returns a probe with which another thread can read this receiver's traffic.
     fn wire_probe(&self) -> anyhow::Result<WireProbe>;
 
-    /// Applies and notes what comes until told to stop.
+    /// Applies invalidations and records them in `applied` until `stop` is set.
     ///
-    /// # Errors
-    /// When the connection is gone, or something was missed.
+    /// Fails if the connection is lost or the receiver detects that it missed records.
     fn run(&mut self, applied: &mut Applied, stop: &Stop) -> anyhow::Result<()>;
 
-    /// Entries still in the cache.
+    /// Returns the number of entries still in the cache.
     fn left(&self) -> usize;
 }
 
-/// Connects a publisher.
-///
-/// # Errors
-/// When the system can't be reached.
+/// Connects a publisher to the task's system.
 pub(crate) fn publisher(task: &Task, keys: &[Key]) -> anyhow::Result<Box<dyn Publisher>> {
     Ok(match task.system {
         System::Nats | System::NatsRegions => Box::new(nats::publisher(task, keys)?),
@@ -66,10 +53,7 @@ pub(crate) fn publisher(task: &Task, keys: &[Key]) -> anyhow::Result<Box<dyn Pub
     })
 }
 
-/// Connects a receiver.
-///
-/// # Errors
-/// When the system can't be reached.
+/// Connects a receiver to the task's system.
 pub(crate) fn receiver(task: &Task, keys: &[Key]) -> anyhow::Result<Box<dyn Receiver>> {
     Ok(match task.system {
         System::Nats | System::NatsRegions => Box::new(nats::subscriber(task, keys)?),
@@ -78,7 +62,7 @@ pub(crate) fn receiver(task: &Task, keys: &[Key]) -> anyhow::Result<Box<dyn Rece
     })
 }
 
-/// A receiver's journal. Says so when as many records came as were expected.
+/// A receiver's journal. Emits [`Event::Complete`] when the expected number of records has arrived.
 pub(crate) struct Applied {
     entries: Vec<Entry>,
     expected: usize,
@@ -86,7 +70,7 @@ pub(crate) struct Applied {
 }
 
 impl Applied {
-    /// Room for `expected` records and some that should not come, already backed by memory.
+    /// Preallocates and touches space for `expected` records, plus headroom for unexpected ones.
     #[must_use]
     pub(crate) fn new(expected: usize) -> Self {
         let mut entries = vec![Entry { hash: 1, at: 1 }; expected + expected / 8];
@@ -94,7 +78,7 @@ impl Applied {
         Self { entries, expected, told: false }
     }
 
-    /// Notes records that were applied by the moment `at`.
+    /// Appends records that had been applied by time `at`.
     pub(crate) fn note(&mut self, hashes: &[u64], at: u64) {
         self.entries.extend(hashes.iter().map(|&hash| Entry { hash, at }));
         if !self.told && self.entries.len() >= self.expected {
@@ -103,14 +87,14 @@ impl Applied {
         }
     }
 
-    /// What was noted, in the order of arrival.
+    /// Returns the entries in arrival order.
     #[must_use]
     pub(crate) fn entries(&self) -> &[Entry] {
         &self.entries
     }
 }
 
-/// Tells a receiving thread to end.
+/// A shutdown signal for a receiver thread.
 #[derive(Default)]
 pub(crate) struct Stop {
     flag: AtomicBool,
@@ -118,20 +102,20 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    /// Says so, for good.
+    /// Sets the signal permanently.
     pub(crate) fn now(&self) {
-        // Relaxed: a flag on its own, nothing is published with it.
+        // Relaxed: the flag does not publish any other data.
         self.flag.store(true, Ordering::Relaxed);
         self.notify.notify_one();
     }
 
-    /// Whether it was said.
+    /// Returns whether the signal is set.
     #[must_use]
     pub(crate) fn is_set(&self) -> bool {
         self.flag.load(Ordering::Relaxed)
     }
 
-    /// Ends when it is said. For one waiter.
+    /// Waits until the signal is set. Supports only one waiter.
     pub(crate) async fn wait(&self) {
         self.notify.notified().await;
     }

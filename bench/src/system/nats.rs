@@ -6,7 +6,7 @@ use super::tcp::{self, Frame, Protocol, TcpPublisher, TcpSubscriber};
 use crate::keys::{KEY_BYTES, Key, NAMESPACE};
 use crate::task::Task;
 
-/// The protocol.
+/// The NATS client protocol.
 pub(super) struct Nats;
 
 const CONNECT: &str = r#"CONNECT {"verbose":false,"pedantic":false,"lang":"weft-bench"}"#;
@@ -18,7 +18,7 @@ pub(super) fn publisher(task: &Task, keys: &[Key]) -> anyhow::Result<TcpPublishe
     TcpPublisher::new(task, keys, stream)
 }
 
-/// Connects a subscriber; when this returns the server has its subscription.
+/// Connects a subscriber and waits until the server has registered its subscription.
 pub(super) fn subscriber(task: &Task, keys: &[Key]) -> anyhow::Result<TcpSubscriber<Nats>> {
     let mut stream = tcp::connect(task)?;
     let words = format!("{CONNECT}\r\nSUB {NAMESPACE} 1\r\nPING\r\n");
@@ -42,7 +42,8 @@ impl Protocol for Nats {
     }
 
     fn encode(key: &Key, out: &mut Vec<u8>) {
-        write!(out, "PUB {NAMESPACE} {KEY_BYTES}\r\n").expect("invariant: a Vec takes all");
+        write!(out, "PUB {NAMESPACE} {KEY_BYTES}\r\n")
+            .expect("invariant: writing to a Vec cannot fail");
         out.extend_from_slice(key);
         out.extend_from_slice(b"\r\n");
     }
@@ -65,7 +66,7 @@ mod tests {
     fn errors_and_bad_lengths_are_not_passed_over() {
         assert!(Nats::decode(b"-ERR 'Slow Consumer'\r\n").is_err());
         assert!(Nats::decode(b"MSG bench 1 x\r\n").is_err());
-        let info = Nats::decode(b"INFO {}\r\n+OK\r\n").expect("decoded");
+        let info = Nats::decode(b"INFO {}\r\n+OK\r\n").expect("frame should decode");
         assert_eq!(info, Some((9, Frame::Other)));
     }
 }

@@ -8,7 +8,7 @@ use super::tcp::{self, Frame, Protocol, TcpPublisher, TcpSubscriber};
 use crate::keys::{KEY_BYTES, Key, NAMESPACE};
 use crate::task::Task;
 
-/// The protocol.
+/// The Redis Pub/Sub protocol.
 pub(super) struct Redis;
 
 /// Connects a publisher.
@@ -18,7 +18,7 @@ pub(super) fn publisher(task: &Task, keys: &[Key]) -> anyhow::Result<TcpPublishe
     TcpPublisher::new(task, keys, stream)
 }
 
-/// Connects a subscriber; when this returns the server has its subscription.
+/// Connects a subscriber and waits until the server has registered its subscription.
 pub(super) fn subscriber(task: &Task, keys: &[Key]) -> anyhow::Result<TcpSubscriber<Redis>> {
     let mut stream = tcp::connect(task)?;
     let length = NAMESPACE.len();
@@ -27,7 +27,7 @@ pub(super) fn subscriber(task: &Task, keys: &[Key]) -> anyhow::Result<TcpSubscri
     TcpSubscriber::new(task, keys, stream)
 }
 
-/// Parts of an array that are looked at: `message`, the channel, the payload.
+/// Array elements that are parsed: the kind (`message`), the channel and the payload.
 const PARTS_MAX: usize = 3;
 
 impl Protocol for Redis {
@@ -53,7 +53,7 @@ impl Protocol for Redis {
     fn encode(key: &Key, out: &mut Vec<u8>) {
         let length = NAMESPACE.len();
         write!(out, "*3\r\n$7\r\nPUBLISH\r\n${length}\r\n{NAMESPACE}\r\n${KEY_BYTES}\r\n")
-            .expect("invariant: a Vec takes all");
+            .expect("invariant: writing to a Vec cannot fail");
         out.extend_from_slice(key);
         out.extend_from_slice(b"\r\n");
     }
@@ -61,7 +61,8 @@ impl Protocol for Redis {
     const PONG: &'static [u8] = b"";
 }
 
-/// The bulk string or number at the start of `bytes` and its length; `None` when not all there.
+/// Parses a bulk string or an integer. Returns it with its encoded length, or `None` if it is
+/// incomplete.
 fn bulk(bytes: &[u8]) -> anyhow::Result<Option<(&[u8], usize)>> {
     let Some((head, start)) = tcp::line(bytes) else { return Ok(None) };
     match head.split_first() {
@@ -93,15 +94,22 @@ mod tests {
     fn messages_answers_and_pieces_are_told_apart() {
         let message = b"*3\r\n$7\r\nmessage\r\n$5\r\nbench\r\n$3\r\na\nb\r\n:4\r\n";
         let whole = message.len() - 4;
-        let decoded = Redis::decode(message).expect("decoded");
+        let decoded = Redis::decode(message).expect("message should decode");
         assert_eq!(decoded, Some((whole, Frame::Message(b"a\nb"))));
         for cut in 0..whole {
-            assert_eq!(Redis::decode(&message[..cut]).expect("decoded"), None, "cut at {cut}");
+            assert_eq!(
+                Redis::decode(&message[..cut]).expect("prefix should not be an error"),
+                None,
+                "truncated at {cut}"
+            );
         }
-        assert_eq!(Redis::decode(b":4\r\n").expect("decoded"), Some((4, Frame::Other)));
+        assert_eq!(Redis::decode(b":4\r\n").expect("reply should decode"), Some((4, Frame::Other)));
         let subscribed = b"*3\r\n$9\r\nsubscribe\r\n$5\r\nbench\r\n:1\r\n";
         let length = subscribed.len();
-        assert_eq!(Redis::decode(subscribed).expect("decoded"), Some((length, Frame::Other)));
+        assert_eq!(
+            Redis::decode(subscribed).expect("reply should decode"),
+            Some((length, Frame::Other))
+        );
         assert!(Redis::decode(b"-ERR no\r\n").is_err());
     }
 }

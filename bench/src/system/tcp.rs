@@ -21,39 +21,39 @@ use crate::keys::{self, Key};
 use crate::sys;
 use crate::task::{Task, Wire};
 
-/// What one read takes at most: a few thousand messages.
+/// Size of the read buffer, which holds a few thousand messages.
 const READ_BYTES: usize = 256 * 1024;
-/// A publisher at full speed writes when this much is held back: more did not make any server
+/// Buffered bytes at which a full-speed publisher writes. Larger writes did not make any server
 /// faster.
 const WRITE_BYTES: usize = 64 * 1024;
-/// Removals that share one reading of the clock: at some 100 ns each the error stays below the
-/// resolution of the figures, and the clock's cost disappears.
+/// Removals that share one timestamp. At about 100 ns each, the error stays below the resolution of
+/// the results and the cost of reading the clock becomes negligible.
 const STAMP_EVERY: usize = 64;
-/// How often a silent receiver looks whether it should stop.
+/// Interval at which an idle receiver checks the stop signal.
 const STOP_CHECK: Duration = Duration::from_millis(50);
-/// How long the server may take to answer a greeting.
+/// Time allowed for the server to respond to the handshake.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
-/// IPv4 header, and TCP header with time stamps, on every segment.
+/// Size of the IPv4 header plus the TCP header with timestamps.
 const SEGMENT_HEADER_BYTES: u64 = 20 + 20 + 12;
 
-/// One thing a server says.
+/// A frame received from a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
-    /// A message that was published.
+    /// A published message.
     Message(&'a [u8]),
-    /// Are you there?
+    /// A keepalive request.
     Ping,
-    /// Anything else.
+    /// Any other frame.
     Other,
 }
 
-/// A protocol, as far as it is needed.
+/// The subset of a publish/subscribe protocol that the benchmark needs.
 pub(super) trait Protocol: Send + 'static {
-    /// The first frame in `bytes` and its length; `None` when it is not all there yet.
+    /// Decodes the first frame and returns it with its length, or `None` if it is incomplete.
     fn decode(bytes: &[u8]) -> anyhow::Result<Option<(usize, Frame<'_>)>>;
-    /// Adds the frame that publishes `key`.
+    /// Appends the frame that publishes `key`.
     fn encode(key: &Key, out: &mut Vec<u8>);
-    /// The answer to [`Frame::Ping`].
+    /// The response to [`Frame::Ping`].
     const PONG: &'static [u8];
 }
 
@@ -67,7 +67,8 @@ pub(super) fn connect(task: &Task) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Says `words` and reads until `answer` came, which must be the last thing that comes.
+/// Sends `request` and reads until the received data ends with `response`. The server must send
+/// nothing after it.
 pub(super) fn greet(stream: &mut TcpStream, words: &[u8], answer: &[u8]) -> anyhow::Result<()> {
     stream.set_read_timeout(Some(GREETING_TIMEOUT))?;
     stream.write_all(words)?;
@@ -84,7 +85,7 @@ pub(super) fn greet(stream: &mut TcpStream, words: &[u8], answer: &[u8]) -> anyh
     Ok(())
 }
 
-/// An application that publishes over a connection.
+/// An application that publishes over a TCP connection.
 pub(super) struct TcpPublisher<P> {
     app: App,
     stream: TcpStream,
@@ -94,13 +95,13 @@ pub(super) struct TcpPublisher<P> {
 }
 
 impl<P: Protocol> TcpPublisher<P> {
-    /// Takes a connection that has been greeted.
+    /// Wraps a connection that has completed its handshake.
     pub(super) fn new(task: &Task, keys: &[Key], stream: TcpStream) -> anyhow::Result<Self> {
         let app = App::alone(task, keys)?;
         let pinged = Arc::new(AtomicBool::new(false));
         let answers = stream.try_clone()?;
         let ping = Arc::clone(&pinged);
-        // Answers must be read, or the server stops reading: nobody waits for them.
+        // Drain responses in the background, because the server stops reading if they pile up.
         thread::Builder::new()
             .name("answers".into())
             .spawn(move || read_answers::<P>(answers, &ping))?;
@@ -114,7 +115,7 @@ fn read_answers<P: Protocol>(mut stream: TcpStream, pinged: &AtomicBool) {
     while let Ok(true) = buffer.fill(&mut stream) {
         let ping = buffer.frames::<P>(|frame| {
             if frame == Frame::Ping {
-                // Relaxed: a flag on its own, nothing is published with it.
+                // Relaxed: the flag does not publish any other data.
                 pinged.store(true, Ordering::Relaxed);
             }
         });
@@ -126,7 +127,7 @@ fn read_answers<P: Protocol>(mut stream: TcpStream, pinged: &AtomicBool) {
 
 impl<P: Protocol> Publisher for TcpPublisher<P> {
     fn publish(&mut self, key: &Key) -> anyhow::Result<()> {
-        self.app.cache.invalidate(key).local().expect("short enough");
+        self.app.cache.invalidate(key).local().expect("key should be within the length limit");
         P::encode(key, &mut self.out);
         if self.out.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
@@ -141,7 +142,7 @@ impl<P: Protocol> Publisher for TcpPublisher<P> {
     }
 }
 
-/// An application that listens on a connection.
+/// An application that subscribes over a TCP connection.
 pub(super) struct TcpSubscriber<P> {
     app: App,
     stream: TcpStream,
@@ -150,7 +151,7 @@ pub(super) struct TcpSubscriber<P> {
 }
 
 impl<P: Protocol> TcpSubscriber<P> {
-    /// Takes a connection that has subscribed.
+    /// Wraps a connection that has subscribed.
     pub(super) fn new(task: &Task, keys: &[Key], stream: TcpStream) -> anyhow::Result<Self> {
         let app = App::alone(task, keys)?;
         Ok(Self { app, stream, hasher: keys::hasher(), protocol: PhantomData })
@@ -185,7 +186,11 @@ impl<P: Protocol> Receiver for TcpSubscriber<P> {
             let mut pinged = false;
             buffer.frames::<P>(|frame| match frame {
                 Frame::Message(key) => {
-                    self.app.cache.invalidate(key).local().expect("short enough");
+                    self.app
+                        .cache
+                        .invalidate(key)
+                        .local()
+                        .expect("key should be within the length limit");
                     hashes.push(self.hasher.hash(key).0);
                     if hashes.len() == STAMP_EVERY {
                         applied.note(&hashes, sys::monotonic_nanos());
@@ -215,7 +220,7 @@ fn is_timeout(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
 
-/// Bytes that were read; the last frame may be incomplete.
+/// A read buffer whose last frame may be incomplete.
 struct Buffer {
     bytes: Vec<u8>,
     filled: usize,
@@ -228,14 +233,14 @@ impl Default for Buffer {
 }
 
 impl Buffer {
-    /// Reads once; `false` at the end of the stream.
+    /// Reads once. Returns `false` at the end of the stream.
     fn fill(&mut self, stream: &mut impl Read) -> std::io::Result<bool> {
         let count = stream.read(&mut self.bytes[self.filled..])?;
         self.filled += count;
         Ok(count > 0)
     }
 
-    /// Hands over all whole frames and keeps the rest for later.
+    /// Passes each complete frame to `on_frame` and keeps the remaining bytes.
     fn frames<P: Protocol>(&mut self, mut take: impl FnMut(Frame<'_>)) -> anyhow::Result<()> {
         let mut done = 0;
         while let Some((length, frame)) = P::decode(&self.bytes[done..self.filled])? {
@@ -251,14 +256,14 @@ impl Buffer {
     }
 }
 
-/// The first line in `bytes` without its end, and its length with it.
+/// Returns the first line without its terminator, and its length including the terminator.
 pub(super) fn line(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let end = bytes.iter().position(|&byte| byte == b'\n')?;
     let line = &bytes[..end];
     Some((line.strip_suffix(b"\r").unwrap_or(line), end + 1))
 }
 
-/// A decimal number.
+/// Parses a decimal number.
 pub(super) fn number(digits: &[u8]) -> anyhow::Result<usize> {
     std::str::from_utf8(digits)
         .ok()
@@ -271,7 +276,7 @@ mod tests {
     use super::super::nats::Nats;
     use super::*;
 
-    /// Gives what it has in pieces of 7 bytes.
+    /// A reader that returns at most 7 bytes per call.
     struct Pieces<'a>(&'a [u8]);
 
     impl Read for Pieces<'_> {
@@ -295,7 +300,7 @@ mod tests {
                     Frame::Ping => heard.push(b"ping".to_vec()),
                     Frame::Other => {}
                 })
-                .expect("frames");
+                .expect("frames should decode");
         }
         assert_eq!(heard, [b"abc".to_vec(), b"ping".to_vec(), b"\r\n\r\n".to_vec()]);
         assert_eq!(buffer.filled, 0);

@@ -21,29 +21,30 @@ use super::{Applied, Publisher, Receiver, Stop, WireProbe};
 use crate::keys::{CLUSTER, Key, NAMESPACE};
 use crate::task::{Role, System, Task, Wire};
 
-/// How long the members may take to find each other.
+/// Time allowed for the members to discover each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Room in the cache for each key: with room for just all of them, a cache that spreads its room
-/// over shards would have to evict some.
+/// Cache capacity per key. Without headroom, unevenly filled shards would evict some keys.
 const ROOM_PER_KEY: usize = 2;
-/// How often the journal is written. The mesh's own thread has removed the keys and taken the time
-/// by then; to wake a second thread for each packet would be work that no application has, on the
-/// cores that are being measured. The other clients need no such thread.
+/// Interval between journal updates. The mesh's thread has already removed the keys and recorded
+/// the time. Waking a second thread per packet would load the measured cores with work that neither
+/// real applications nor the other clients do.
 const JOURNAL_EVERY: Duration = Duration::from_millis(10);
-/// The key of a sealed mesh. No secret: it lives on loopback for as long as a run takes.
+/// Cluster key of an encrypted mesh. It is not secret, because it is used only locally during a
+/// run.
 const MESH_KEY: [u8; 32] = *b"measured, not kept secret: a key";
-/// What the regions are called: that of the publishers first.
+/// Region names, with the publishers' region first.
 const REGIONS: [&str; 2] = ["eu", "us"];
-/// In a larger region publishers begin with empty caches, and don't ask about the link: all of them at once would be too much for one
-/// machine.
+/// In larger regions, publishers start with empty caches and do not wait for the link, because one
+/// machine cannot handle all of them doing so at once.
 const FILLED_MAX: usize = 50;
-/// Watchers on one receiver of `weft-watched`: those of a busy gateway, whose clients watch an order each.
+/// Watchers on one receiver of `weft-watched`. Models a busy gateway whose clients each watch one
+/// order.
 const WATCHERS: usize = 10_000;
-/// Batches that may wait for the journal: a record each, as when paced, it is seconds at any pace
-/// that a packet per record can keep.
+/// Batches that can queue for the journal. With one record per batch, as in rate-limited runs, this
+/// covers seconds at any rate that one packet per record can sustain.
 const WATCH_BATCHES: usize = 65_536;
 
-/// An application: a mesh handle and a cache that holds every key.
+/// An application: a mesh handle and a cache that contains every key.
 pub(crate) struct App {
     pub(super) cache: Cache<u64>,
     mesh: Mesh,
@@ -52,20 +53,17 @@ pub(crate) struct App {
 }
 
 impl App {
-    /// An application with a cache and no mesh.
+    /// Creates an application with a standalone mesh.
     pub(super) fn alone(task: &Task, keys: &[Key]) -> anyhow::Result<Self> {
         let runtime = runtime()?;
         let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start())?;
         Self::with(task, keys, mesh, runtime)
     }
 
-    /// A member of the mesh; returns once it sees all the others.
-    ///
-    /// # Errors
-    /// When it can't start or the others don't come.
+    /// Joins the mesh and waits until all other members are visible.
     pub(crate) fn member(task: &Task, keys: &[Key]) -> anyhow::Result<Self> {
         let is_gateway = task.system == System::WeftRegions && task.role == Role::Idle;
-        // A gateway works while nobody waits for anything here.
+        // A gateway must make progress while this thread is not blocked on the runtime.
         let runtime = if is_gateway {
             Builder::new_multi_thread().worker_threads(1).enable_all().build()?
         } else {
@@ -80,7 +78,7 @@ impl App {
             .name(format!("bench-{}", task.index))
             .bind(own)
             .seeds(others.map(ToString::to_string))
-            // Beyond loopback it is a network that nobody else reaches.
+            // Any address other than loopback belongs to the isolated simulated network.
             .insecure(true)
             .watch_capacity(WATCH_BATCHES);
         if task.system == System::WeftSealed {
@@ -106,7 +104,8 @@ impl App {
             let app = Self::with(task, &[], mesh, runtime)?;
             return app.wait_for_others(count).map(|()| app);
         }
-        // What is linked drops all that it carries, once: before the caches are filled.
+        // Establishing a link flushes the forwarded namespaces once, so wait for it before filling
+        // the cache.
         runtime.block_on(async { timeout(JOIN_TIMEOUT, linked(&mesh, other)).await })??;
         let mut app = Self::with(task, keys, mesh, runtime)?;
         app._gateway = gateway;
@@ -130,8 +129,9 @@ impl App {
         Ok(Self { cache, mesh, _gateway: None, runtime })
     }
 
-    /// Members that start together hold back what they publish for a second, in which each looks for
-    /// somebody who has been there for longer: that is over, too, when this returns.
+    /// Waits until `peers` members are alive and this one has joined. Members that start together
+    /// delay publishing for a second while they look for an older member, and that delay is also
+    /// over on return.
     fn wait_for_others(&self, peers: usize) -> anyhow::Result<()> {
         let all = self.mesh.wait_for(|status| status.members_alive >= peers && status.joined);
         let waited = self.runtime.block_on(async { timeout(JOIN_TIMEOUT, all).await });
@@ -144,10 +144,7 @@ impl App {
         )
     }
 
-    /// What tells this member's traffic, on any thread that runs no tokio runtime.
-    ///
-    /// # Errors
-    /// When the system has no room for a runtime.
+    /// Returns a probe for this member's traffic. It must be called outside of any tokio runtime.
     pub(crate) fn wire_probe(&self) -> anyhow::Result<WireProbe> {
         let (mesh, runtime) = (self.mesh.clone(), runtime()?);
         Ok(Box::new(move || {
@@ -163,7 +160,7 @@ impl App {
     }
 }
 
-/// Begins to carry records to and from the other region.
+/// Starts a gateway that forwards records to and from the other region.
 async fn gateway(task: &Task, mesh: &Mesh, other: &str) -> anyhow::Result<Gateway> {
     let link = task.link.context("no address for the link")?;
     let gateway = Gateway::builder(mesh).carry([NAMESPACE]);
@@ -174,14 +171,14 @@ async fn gateway(task: &Task, mesh: &Mesh, other: &str) -> anyhow::Result<Gatewa
     Ok(gateway.start().await?)
 }
 
-/// Is ready for a region that never comes.
+/// Starts a gateway for a region that never connects.
 async fn idle_gateway(mesh: &Mesh) -> anyhow::Result<Gateway> {
     let gateway = Gateway::builder(mesh).carry(["others"]);
     let gateway = gateway.link(REGIONS[1], MeshKey::from_bytes(MESH_KEY));
     Ok(gateway.listen((Ipv4Addr::LOCALHOST, 0).into()).start().await?)
 }
 
-/// Waits until it is known how old what comes from the other region is.
+/// Waits until the mesh has a horizon for the other region.
 async fn linked(mesh: &Mesh, other: &str) -> anyhow::Result<()> {
     let horizon = mesh.regions().await?.horizon([other])?;
     while horizon.age().is_none() {
@@ -190,15 +187,15 @@ async fn linked(mesh: &Mesh, other: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The mesh has a thread of its own: this is for the application's few waits.
+/// Builds a runtime for the application's few async calls. The mesh runs on its own thread.
 fn runtime() -> std::io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-/// A member that publishes.
+/// A member that publishes invalidations.
 pub(super) struct MeshPublisher {
     app: App,
-    /// How many have to have applied a record before the next.
+    /// Acknowledgements to wait for after each record.
     acks: Option<usize>,
 }
 
@@ -224,7 +221,7 @@ impl Publisher for MeshPublisher {
     }
 }
 
-/// A member that watches what is applied to its cache.
+/// A member that watches the records applied to its cache.
 pub(super) struct MeshReceiver {
     app: App,
     watch: BatchWatch,
@@ -251,7 +248,8 @@ impl Receiver for MeshReceiver {
         self.app.runtime.block_on(async {
             let mut stopped = pin!(stop.wait());
             loop {
-                // Takes what is there, then sleeps: the batches carry their own times.
+                // Drain the queue, then sleep. Batches carry their own timestamps, so this adds no
+                // latency.
                 while let Some(batch) = ready(watch.next()).await {
                     note(batch, applied)?;
                 }
@@ -268,8 +266,8 @@ impl Receiver for MeshReceiver {
     }
 }
 
-/// Has [`WATCHERS`] watch a key each, on a thread of their own, for as long as the process lives. Returns once
-/// they do.
+/// Starts [`WATCHERS`] single-key watchers on a thread that runs until the process exits. Returns
+/// once all are subscribed.
 fn watch_keys(mesh: &Mesh, keys: &[Key]) -> anyhow::Result<()> {
     let (mesh, keys, runtime) = (mesh.clone(), keys.to_vec(), runtime()?);
     let (sender, all_watch) = mpsc::sync_channel(1);
@@ -288,7 +286,7 @@ fn watch_keys(mesh: &Mesh, keys: &[Key]) -> anyhow::Result<()> {
     all_watch.recv().context("the watchers stopped before they were ready")
 }
 
-/// What `future` has to give at once, if anything.
+/// Returns the output of `future` if it is ready immediately.
 async fn ready<T>(future: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
@@ -300,7 +298,7 @@ async fn ready<T>(future: impl Future<Output = T>) -> Option<T> {
 fn note(batch: Option<WatchBatch>, applied: &mut Applied) -> anyhow::Result<()> {
     match batch {
         Some(WatchBatch::Applied(batch)) => {
-            // Gateways have a namespace of their own.
+            // Skip the records of the gateways' own namespace.
             for run in batch.runs.iter().filter(|run| &*run.namespace == NAMESPACE) {
                 if run.kind != RecordKind::Key {
                     let why = run.reason.as_deref().unwrap_or("no reason was given");

@@ -6,7 +6,7 @@ use super::super::hash::SameHash;
 use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
-/// papaya, presized: it would otherwise be measured while it grows.
+/// Builds a papaya map, presized so that resizing is not measured.
 pub(super) fn papaya<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     let map = papaya::HashMap::builder().capacity(capacity.entries).hasher(SameHash::new()).build();
     Ok(Box::new(Papaya::<K, V>(map)))
@@ -45,7 +45,7 @@ impl<K: Key, V: Value> Contender<K, V> for Papaya<K, V> {
     }
 }
 
-/// scc's map for many readers.
+/// Builds scc's read-optimised map.
 pub(super) fn hash_index<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     let map = scc::HashIndex::with_capacity_and_hasher(capacity.entries, SameHash::new());
     Ok(Box::new(Index::<K, V>(map)))
@@ -87,7 +87,7 @@ impl<K: Key, V: Value> Contender<K, V> for Index<K, V> {
     }
 }
 
-/// std's map, filled once and then only read.
+/// Builds a standard `HashMap`, which is read-only after preloading.
 pub(super) fn plain<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     let map = HashMap::with_capacity_and_hasher(capacity.entries, SameHash::new());
     Ok(Box::new(Plain::<K, V>(map)))
@@ -110,7 +110,7 @@ impl<K: Key, V: Value> Contender<K, V> for Plain<K, V> {
         self.0.get(key.look()).cloned()
     }
 
-    /// Takes nothing but what is preloaded; so do the other two.
+    /// The map is read-only after preloading, so `fill`, `overwrite` and `remove` do nothing.
     fn fill(&self, _key: &K, _value: &V) {}
 
     fn overwrite(&self, _key: &K, _value: &V) {}
@@ -122,7 +122,7 @@ impl<K: Key, V: Value> Contender<K, V> for Plain<K, V> {
     }
 }
 
-/// Only hashes the key.
+/// Builds a contender that only hashes the key, to measure the benchmark loop's overhead.
 pub(super) fn driver<K: Key, V: Value>(_capacity: Capacity) -> Made<K, V> {
     Ok(Box::new(Driver { hash: SameHash::new() }))
 }
@@ -137,7 +137,7 @@ impl<K: Key, V: Value> Contender<K, V> for Driver {
         Some(self.hash.of(key.bytes().as_ref()).to_le_bytes()[0])
     }
 
-    /// There is nothing to clone.
+    /// Hashes the key. There is no value to clone.
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
         std::hint::black_box(self.hash.of(key.bytes().as_ref()));

@@ -15,19 +15,20 @@ use super::super::hash::SameHash;
 use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
-/// Queues of keys, each with a lock, and as many parts of the capacity.
+/// Number of eviction queues. Each has its own lock and an equal share of the capacity.
 const SHARDS: usize = 64;
-/// Stamps of the fence, by hash.
+/// Number of invalidation stamps, indexed by key hash.
 const STAMPS: usize = 1 << 16;
-/// The most a mark counts to.
+/// Saturation value of an entry's access counter.
 const MARK_MAX: u8 = 3;
 
-/// A key, and what tells its entry from an earlier one.
+/// An eviction queue item: the entry's fence value, which distinguishes it from earlier entries for
+/// the same key, and the key.
 type Queued<K> = (u64, <K as Key>::Owned);
 
-/// A value as Weft keeps it.
+/// A value with the same header as Weft's entries.
 struct Entry<V> {
-    /// Version, weight, when it was filled and how long it may live: only carried along.
+    /// Stands in for the version, weight, fill time and TTL. Never read.
     _carried: [u32; 6],
     born: u64,
     expires: AtomicU32,
@@ -36,7 +37,7 @@ struct Entry<V> {
 }
 
 impl<V: Clone> Clone for Entry<V> {
-    /// When the map grows, and when a mark is carried over.
+    /// The map clones entries when it resizes.
     fn clone(&self) -> Self {
         Self {
             expires: AtomicU32::new(self.expires.load(Relaxed)),
@@ -50,7 +51,7 @@ impl<V: Clone> Clone for Entry<V> {
 struct Candidate<K: Key, V: Value> {
     map: scc::HashIndex<K::Owned, Entry<V>, SameHash>,
     hasher: SameHash,
-    /// Keys in the order of their coming.
+    /// Keys in insertion order.
     queues: Box<[Mutex<VecDeque<Queued<K>>>]>,
     held: Box<[AtomicUsize]>,
     most: usize,
@@ -59,7 +60,7 @@ struct Candidate<K: Key, V: Value> {
     coarse: AtomicU32,
 }
 
-/// scc's map for many readers, with entries and a fence like ours, and a clock over its keys.
+/// Builds the prototype: `scc::HashIndex` with Weft's entry header and fence, and CLOCK eviction.
 pub(super) fn hash_index<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     Ok(Box::new(Candidate::<K, V> {
         map: scc::HashIndex::with_capacity_and_hasher(capacity.entries, SameHash::new()),
@@ -90,7 +91,7 @@ impl<K: Key, V: Value> Candidate<K, V> {
 
     fn put(&self, key: &K, value: &V, born: u64, write: bool) {
         let hash = self.hasher.hash_one(key.look());
-        // Truncation: which of them does not matter.
+        // Truncating the hash is harmless, because any shard and stamp will do.
         let (shard, stamp) = (hash as usize % SHARDS, &self.stamps[(hash >> 40) as usize % STAMPS]);
         let entry = |mark| Entry {
             _carried: [0; 6],
@@ -115,11 +116,11 @@ impl<K: Key, V: Value> Candidate<K, V> {
         }
     }
 
-    /// Queues a key, and evicts for it.
+    /// Enqueues a new key, then evicts until the shard is within its capacity.
     fn settle_in(&self, shard: usize, born: u64, key: K::Owned) {
         let mut queue = self.queues[shard].lock().unwrap_or_else(PoisonError::into_inner);
         queue.push_back((born, key));
-        // What was removed is still queued, for a while.
+        // Removed keys stay in the queue until they reach its front, so bound its length too.
         while self.held[shard].load(Relaxed) > self.most || queue.len() > 2 * self.most {
             let Some((born, key)) = queue.pop_front() else { return };
             let used = self.map.peek_with(&key, |_, entry| {
@@ -163,7 +164,7 @@ impl<K: Key, V: Value> Contender<K, V> for Candidate<K, V> {
     fn remove(&self, key: &K) {
         let hash = self.hasher.hash_one(key.look());
         let mark = self.fence.fetch_add(1, Relaxed) + 1;
-        // Truncation: as in `put`.
+        // Truncating the hash is harmless, as in `put`.
         self.stamps[(hash >> 40) as usize % STAMPS].fetch_max(mark, Relaxed);
         if self.map.remove_sync(key.look()) {
             self.held[hash as usize % SHARDS].fetch_sub(1, Relaxed);

@@ -14,36 +14,37 @@ use super::types::{Key, Value};
 
 /// A cache of keys `K` and values `V`.
 pub(crate) trait Contender<K: Key, V: Value>: Sync {
-    /// Stores entries before anything is measured.
+    /// Inserts entries before measurement starts.
     fn preload(&mut self, keys: &[K], values: &[V]) {
         for (key, value) in keys.iter().zip(values) {
             self.fill(key, value);
         }
     }
-    /// Reads without cloning, where the contender can; tells something of the value.
+    /// Reads a value, without cloning it if the contender allows that, and returns one of its
+    /// bytes.
     fn borrow(&self, key: &K) -> Option<u8>;
-    /// Reads a handle that outlives the entry.
+    /// Returns a handle to the value that outlives the entry.
     fn cloned(&self, key: &K) -> Option<V>;
-    /// Stores what was loaded after a miss.
+    /// Inserts a value that was loaded after a miss.
     fn fill(&self, key: &K, value: &V);
-    /// Writes, whether or not something is there.
+    /// Inserts a value, replacing any existing one.
     fn overwrite(&self, key: &K, value: &V);
-    /// Drops an entry.
+    /// Removes an entry.
     fn remove(&self, key: &K);
-    /// Entries that are there now, whatever the capacity says. Those who can't tell are asked for
-    /// each of `keys`.
+    /// Returns the actual number of entries, which may exceed the capacity. Contenders that cannot
+    /// count their entries look up each of `keys`.
     fn resident(&self, keys: &[K]) -> usize;
-    /// Finishes what was put off, where there is such a thing.
+    /// Completes any deferred maintenance.
     fn settle(&self) {}
 }
 
-/// A contender, with the loops that drive it.
+/// A contender together with the benchmark loops monomorphised for it.
 pub(crate) trait Driven<K: Key, V: Value>: Contender<K, V> {
-    /// One slice of work.
+    /// Runs one timed slice.
     fn slice(&self, plan: &Plan<'_, K, V>) -> Slice;
-    /// One reader beside one remover.
+    /// Runs one reader thread concurrently with one thread that removes entries.
     fn storm(&self, plan: &Plan<'_, K, V>, removes_per_second: u64) -> Storm;
-    /// A trace, by one thread: get, and fill what was missed. Returns the hits.
+    /// Replays a trace on one thread, filling after each miss. Returns the number of hits.
     fn replay(&self, trace: &[u32], key: fn(u32) -> K, value: &V) -> u64;
 }
 
@@ -70,58 +71,57 @@ impl<K: Key, V: Value, C: Contender<K, V>> Driven<K, V> for C {
     }
 }
 
-/// What a contender is.
+/// The category of a contender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Weft.
     Ours,
-    /// A cache with eviction.
+    /// A third-party cache with eviction.
     Peer,
-    /// What Weft could have been built on.
+    /// A prototype of an alternative design for Weft's cache.
     Candidate,
-    /// A map that takes writes but never evicts.
+    /// A map that accepts writes but never evicts.
     Map,
-    /// What can only be read.
+    /// A contender that supports only reads.
     ReadOnly,
 }
 
-/// A contender, ready to be filled.
+/// An empty contender, or the error that prevented building it.
 pub(crate) type Made<K, V> = anyhow::Result<Box<dyn Driven<K, V>>>;
 
-/// Makes a contender that holds at most so many entries.
+/// Builds a contender with the given capacity.
 pub(crate) type Make<K, V> = fn(Capacity) -> Made<K, V>;
 
-/// How much a contender may hold, and what is known beforehand.
+/// Sizing options for a contender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Capacity {
-    /// Entries.
+    /// Maximum number of entries.
     pub(crate) entries: usize,
-    /// One shard where a contender has a choice: its policy undiluted, for hit ratios.
+    /// Use one shard if the contender allows it, so that hit ratios reflect only the eviction
+    /// policy.
     pub(crate) undivided: bool,
 }
 
-/// A row of the tables.
+/// A contender's name, category and constructor.
 pub(crate) struct Entrant<K: Key, V: Value> {
-    /// As the tables have it.
+    /// The name shown in reports.
     pub(crate) name: &'static str,
-    /// What it is.
     pub(crate) kind: Kind,
-    /// How to get one.
     pub(crate) make: Make<K, V>,
 }
 
-/// Our own row.
+/// Weft with default settings.
 pub(crate) const WEFT: &str = "weft";
 /// Weft with a time to live.
 pub(crate) const WITH_TTL: &str = "weft+ttl";
 /// Weft with a time to live and a time to idle.
 pub(crate) const WITH_IDLE: &str = "weft+ttl+idle";
-/// Weft with a bound on staleness.
+/// Weft with bounded staleness.
 pub(crate) const WITH_MAX_STALENESS: &str = "weft+max_stale";
-/// The bound that reads are compared with.
+/// The upper bound that read throughput is compared with.
 pub(crate) const PLAIN: &str = "HashMap";
 
-/// All contenders, in the order of the tables.
+/// Returns all contenders in report order.
 #[must_use]
 pub(crate) fn all<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
     use Kind::{Candidate, Map, Ours, Peer, ReadOnly};
@@ -142,7 +142,7 @@ pub(crate) fn all<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
     ]
 }
 
-/// Weft with and without what its checks on a hit are for.
+/// Returns Weft with and without each setting that adds a check to a hit.
 #[must_use]
 pub(crate) fn forms<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
     let row = |name, make| Entrant { name, kind: Kind::Ours, make };
@@ -154,7 +154,7 @@ pub(crate) fn forms<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
     ]
 }
 
-/// What each name stands for: kept beside the figures.
+/// Returns a description of each contender, for inclusion in the results.
 #[must_use]
 pub(crate) fn legend() -> Vec<(&'static str, &'static str)> {
     vec![

@@ -7,7 +7,8 @@ type Made<K, V> = (Entrant<K, V>, Box<dyn Driven<K, V>>);
 
 fn made<K: Key, V: Value>(entries: usize) -> Vec<Made<K, V>> {
     let make = |entrant: Entrant<K, V>| {
-        let cache = (entrant.make)(Capacity { entries, undivided: false }).expect("it is made");
+        let cache =
+            (entrant.make)(Capacity { entries, undivided: false }).expect("contender should build");
         (entrant, cache)
     };
     all().into_iter().map(make).collect()
@@ -33,7 +34,7 @@ fn what_is_stored_is_read_until_it_is_removed() {
         cache.remove(&keys[0]);
         assert_eq!((cache.borrow(&keys[0]), cache.cloned(&keys[0])), (None, None), "{name}");
         cache.fill(&keys[0], &values[0]);
-        assert_eq!(cache.borrow(&keys[0]), Some(0), "{name}: removed keys can come back");
+        assert_eq!(cache.borrow(&keys[0]), Some(0), "{name}: removed key should be refillable");
     }
 }
 

@@ -7,7 +7,7 @@ use super::super::hash::SameHash;
 use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
-/// moka's blocking cache.
+/// Builds moka's synchronous cache.
 pub(super) fn moka<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     let cache = moka::sync::Cache::builder().max_capacity(capacity.entries as u64);
     Ok(Box::new(Moka::<K, V>(cache.build_with_hasher(SameHash::new()))))
@@ -41,7 +41,7 @@ impl<K: Key, V: Value> Contender<K, V> for Moka<K, V> {
         self.0.invalidate(key.look());
     }
 
-    /// Counted one by one: its own count leaves out what was not yet looked at.
+    /// Counts by iterating, because moka's own count omits pending operations.
     fn resident(&self, _keys: &[K]) -> usize {
         self.0.iter().count()
     }
@@ -51,7 +51,7 @@ impl<K: Key, V: Value> Contender<K, V> for Moka<K, V> {
     }
 }
 
-/// quick_cache's shared form.
+/// Builds quick_cache's concurrent cache.
 pub(super) fn quick_cache<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     let cache = quick_cache::sync::Cache::with(
         capacity.entries,
@@ -96,7 +96,7 @@ impl<K: Key, V: Value> Contender<K, V> for Quick<K, V> {
     }
 }
 
-/// scc's bounded map.
+/// Builds scc's bounded map.
 pub(super) fn hash_cache<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     let cache = scc::HashCache::with_capacity_and_hasher(0, capacity.entries, SameHash::new());
     Ok(Box::new(HashCache::<K, V>(cache)))
@@ -105,8 +105,8 @@ pub(super) fn hash_cache<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
 struct HashCache<K: Key, V: Value>(scc::HashCache<K::Owned, V, SameHash>);
 
 impl<K: Key, V: Value> Contender<K, V> for HashCache<K, V> {
-    /// Through `get_sync`, which marks the entry as used; `read_sync` would not, and evicts then
-    /// as if nothing were ever read.
+    /// Uses `get_sync`, which marks the entry as accessed. With `read_sync`, eviction would ignore
+    /// reads.
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
         self.0.get_sync(key.look()).map(|entry| entry.get().touch())
@@ -140,12 +140,12 @@ impl<K: Key, V: Value> Contender<K, V> for HashCache<K, V> {
     }
 }
 
-/// TinyUFO's default form.
+/// Builds TinyUFO's default variant.
 pub(super) fn tinyufo<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     Ok(Box::new(Ufo::<K, V>(tinyufo::TinyUfo::new(capacity.entries, capacity.entries))))
 }
 
-/// It keeps only the hashes of keys, so it needs no owned ones.
+/// TinyUFO stores only key hashes, so it does not need owned keys.
 struct Ufo<K: Key, V: Value>(tinyufo::TinyUfo<K, V>);
 
 impl<K: Key, V: Value> Contender<K, V> for Ufo<K, V> {
@@ -179,12 +179,12 @@ impl<K: Key, V: Value> Contender<K, V> for Ufo<K, V> {
     }
 }
 
-/// foyer with S3-FIFO.
+/// Builds foyer with S3-FIFO eviction.
 pub(super) fn foyer_s3fifo<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     foyer(capacity, S3FifoConfig::default().into())
 }
 
-/// foyer with W-TinyLFU.
+/// Builds foyer with W-TinyLFU eviction.
 pub(super) fn foyer_wtinylfu<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     foyer(capacity, LfuConfig::default().into())
 }
@@ -193,7 +193,7 @@ fn foyer<K: Key, V: Value>(capacity: Capacity, policy: EvictionConfig) -> Made<K
     let builder = CacheBuilder::new(capacity.entries)
         .with_eviction_config(policy)
         .with_hash_builder(SameHash::new());
-    // It refuses to have more shards than entries; eight are its default.
+    // foyer defaults to eight shards and rejects more shards than entries.
     let builder =
         if capacity.undivided || capacity.entries < 8 { builder.with_shards(1) } else { builder };
     Ok(Box::new(Foyer::<K, V>(builder.build())))

@@ -11,33 +11,33 @@ use super::super::hash::CLUSTER;
 use super::super::types::{Key, Value};
 use super::{Capacity, Contender, Made};
 
-/// One cache, and what keeps it alive.
+/// A Weft cache with the mesh and runtime that it needs.
 struct Ours<V: Value> {
     cache: Cache<V>,
     _mesh: Mesh,
-    /// Whatever the mesh does in the background goes on while its cache is measured.
+    /// Keeps the mesh's background tasks running during measurement.
     _runtime: Runtime,
 }
 
-/// Long enough that nothing expires while it is measured, so that only the checks cost.
+/// Long enough that nothing expires during a run, so that only the expiry checks are measured.
 const LONG: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A cache of a mesh without peers.
+/// Builds a cache in a standalone mesh.
 pub(super) fn weft<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     made(capacity, |builder| builder)
 }
 
-/// The same, whose entries expire.
+/// Builds a cache with a time to live.
 pub(super) fn with_ttl<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     made(capacity, |builder| builder.time_to_live(LONG))
 }
 
-/// The same, whose entries also expire when nobody asks for them.
+/// Builds a cache with a time to live and a time to idle.
 pub(super) fn with_idle<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     made(capacity, |builder| builder.time_to_live(LONG).time_to_idle(LONG))
 }
 
-/// The same, with a bound on how stale a hit may be.
+/// Builds a cache with bounded staleness.
 pub(super) fn with_max_staleness<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
     made(capacity, |builder| builder.max_staleness(LONG))
 }
@@ -47,7 +47,7 @@ fn made<K: Key, V: Value>(
     set: fn(CacheBuilder<V>) -> CacheBuilder<V>,
 ) -> Made<K, V> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    // Relaxed: it only has to differ from call to call.
+    // Relaxed: the counter only needs to return distinct values.
     let namespace = format!("bench{}", NEXT.fetch_add(1, Ordering::Relaxed));
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
@@ -74,12 +74,12 @@ impl<K: Key, V: Value> Contender<K, V> for Ours<V> {
     #[inline]
     fn overwrite(&self, key: &K, value: &V) {
         let write = self.cache.begin_write(key.bytes()).try_now();
-        write.expect("invariant: nothing can refuse it").insert(value.clone());
+        write.expect("invariant: a standalone mesh accepts every write").insert(value.clone());
     }
 
     #[inline]
     fn remove(&self, key: &K) {
-        self.cache.invalidate(key.bytes()).local().expect("short enough");
+        self.cache.invalidate(key.bytes()).local().expect("key should be within the length limit");
     }
 
     fn resident(&self, _keys: &[K]) -> usize {

@@ -15,15 +15,15 @@ use super::targets::Target;
 use super::weft_ops::OwnCosts;
 use crate::machine::Machine;
 
-/// What a contender is, for scripts.
+/// A contender's category in the JSON output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RowKind {
     /// Weft.
     Weft,
-    /// A cache with eviction.
+    /// A third-party cache with eviction.
     Peer,
-    /// A bound: nothing is evicted, or nothing can be written.
+    /// An upper bound: a contender that is read-only or does not evict.
     Bound,
 }
 
@@ -37,55 +37,54 @@ impl From<Kind> for RowKind {
     }
 }
 
-/// One contender in one part about speed. Medians over rounds.
+/// One contender's results in a throughput scenario, as medians over rounds.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
-    /// What it is.
     pub(crate) kind: RowKind,
-    /// Millions of operations a second, by number of threads.
+    /// Millions of operations per second, by thread count.
     pub(crate) mops: BTreeMap<String, f64>,
-    /// Nanoseconds of processor time per operation, by number of threads. Other work on the machine
-    /// hardly shows in it; neither does the time in which a contender waits for its own locks.
+    /// CPU nanoseconds per operation, by thread count. Hardly affected by other load on the
+    /// machine, or by time that the contender spends blocked on its own locks.
     pub(crate) cpu_ns: BTreeMap<String, f64>,
-    /// Nanoseconds of single operations, the clock included; with the most threads that ran.
+    /// Latency of single operations at the highest thread count, including timer overhead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) p50_ns: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) p99_ns: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) p999_ns: Option<u64>,
-    /// Hits per read, over all slices without timing.
+    /// Hits per read, over all slices that do not time single operations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hit_ratio: Option<f64>,
-    /// Entries that were there at the end.
+    /// Final entry count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) resident: Option<usize>,
-    /// Entries that it was told to hold at most.
+    /// Configured capacity in entries.
     pub(crate) capacity: usize,
-    /// Millions of removals a second beside the reader.
+    /// Millions of removals per second, concurrent with the reader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) removes_mops: Option<f64>,
-    /// What the reader did without the removals.
+    /// The reader's throughput without concurrent removals.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) calm_mops: Option<f64>,
 }
 
 impl Row {
-    /// With so many threads.
+    /// Returns the throughput with `threads` threads.
     #[must_use]
     pub(crate) fn mops(&self, threads: usize) -> Option<f64> {
         self.mops.get(&threads.to_string()).copied()
     }
 
-    /// Whether it holds no more than it was told; half a per cent is forgiven for what a moment of
-    /// concurrent inserts adds.
+    /// Returns whether the contender stayed within its capacity, allowing 0.5 % for a temporary
+    /// overshoot by concurrent inserts.
     #[must_use]
     pub(crate) fn keeps_to_capacity(&self) -> bool {
         self.resident.is_none_or(|held| held <= self.capacity + self.capacity / 200)
     }
 }
 
-/// How a run was made.
+/// The parameters and environment of a run.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Setting {
     pub(crate) command: String,
@@ -96,16 +95,16 @@ pub(crate) struct Setting {
     pub(crate) keys: usize,
     pub(crate) value_bytes: usize,
     pub(crate) key_bytes: usize,
-    /// Included in every latency.
+    /// Timer overhead, which is included in every latency.
     pub(crate) timer_ns: u64,
-    /// The share of the machine's processor time that others used during the run: figures are
-    /// worth little when it is high.
+    /// Fraction of the machine's CPU time that other processes used during the run. Results are
+    /// unreliable when it is high.
     pub(crate) others_cpu_share: Option<f64>,
-    /// What the names stand for.
+    /// A description of each contender.
     pub(crate) contenders: BTreeMap<&'static str, &'static str>,
 }
 
-/// All of a run.
+/// All results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Results {
     pub(crate) setting: Setting,
@@ -117,16 +116,13 @@ pub(crate) struct Results {
 }
 
 impl Results {
-    /// The rows of a part, if it ran.
+    /// Returns the rows of a scenario, or `None` if it did not run.
     #[must_use]
     pub(crate) fn rows(&self, part: Part) -> Option<&[(&'static str, Row)]> {
         self.speed.iter().find(|(ran, _)| *ran == part).map(|(_, rows)| &rows[..])
     }
 
-    /// One object.
-    ///
-    /// # Errors
-    /// Never in practice: all keys are text.
+    /// Renders the results as one JSON object.
     pub(crate) fn json(&self) -> serde_json::Result<String> {
         #[derive(Serialize)]
         struct Whole<'a> {
@@ -168,7 +164,7 @@ impl Results {
         })
     }
 
-    /// The sizes of the hit ratios, in order.
+    /// Returns the capacities at which hit ratios were measured, in ascending order.
     fn percents(&self) -> Vec<f64> {
         let mut percents: Vec<f64> = self.hits.iter().map(|row| row.percent).collect();
         percents.sort_by(f64::total_cmp);
@@ -176,7 +172,7 @@ impl Results {
         percents
     }
 
-    /// For people.
+    /// Renders the results as human-readable tables.
     #[must_use]
     pub(crate) fn table(&self) -> String {
         let mut text = self.head();
@@ -260,7 +256,7 @@ impl Results {
     }
 }
 
-/// Fits into a column.
+/// Abbreviates a contender's name to fit a column.
 fn short(name: &str) -> String {
     name.replace("-simulated", "~")
         .replace("scc::", "")

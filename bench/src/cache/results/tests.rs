@@ -74,9 +74,9 @@ fn results(weft: Row) -> Results {
 
 #[test]
 fn the_object_has_the_names_that_scripts_read() {
-    let text = results(row(RowKind::Weft, 70.0, 130.0)).json().expect("it is JSON");
-    assert!(!text.contains('\n'), "one line");
-    let object: Value = serde_json::from_str(&text).expect("it is JSON");
+    let text = results(row(RowKind::Weft, 70.0, 130.0)).json().expect("results should serialise");
+    assert!(!text.contains('\n'), "JSON should be a single line");
+    let object: Value = serde_json::from_str(&text).expect("output should be valid JSON");
     assert_eq!(object["hot_borrow"]["weft"]["mops"], json!({"1": 70.0, "2": 130.0}));
     assert_eq!(object["hot_borrow"]["weft"]["cpu_ns"]["1"], 14.0);
     assert_eq!(object["mixed_95_5"]["moka"]["p999_ns"], 900);
@@ -103,12 +103,15 @@ fn demands_are_checked_against_the_right_rows() {
     assert!(says("hot_borrow: weft / moka") && says("hit ratio, weft - moka"));
     assert!(says("create a cache") && !says("invalidate a tag"));
     assert!(!says("bytes per entry") && !says("mean of traces: weft - moka"));
-    assert!(says("best policy, on the worst trace (OLTP@1%)"), "two points behind are allowed");
+    assert!(
+        says("best policy, on the worst trace (OLTP@1%)"),
+        "a deficit of two points should pass"
+    );
     let within = |(text, _): &&(String, bool)| text.contains("best policy within its capacity");
-    assert_eq!(good.iter().find(within), None, "moka held more than it was told");
+    assert_eq!(good.iter().find(within), None, "moka exceeded its capacity and should be excluded");
 
-    // Slower than a peer that holds twice what it was told is no failure; slower than an honest
-    // one is.
+    // Being slower than a competitor at twice its capacity passes. Being slower than one within its
+    // capacity fails.
     let slow = verdicts(row(RowKind::Weft, 20.0, 20.0));
     assert!(
         slow.contains(&("mixed_95_5: weft / fastest competitor within its capacity".into(), true))
