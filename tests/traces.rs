@@ -1,4 +1,5 @@
-//! What is published within a span is applied within the same trace, as a collector sees it.
+//! Trace context propagation: a record published within a span is applied within the same trace, as
+//! seen by an OTLP collector.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use weft::Mesh;
 
-/// A client that needs no runtime: exporters have a thread of their own.
+/// A blocking HTTP client. The exporter runs on its own thread, without a runtime.
 #[derive(Debug)]
 struct Client;
 
@@ -33,14 +34,14 @@ impl HttpClient for Client {
     }
 }
 
-/// Where OpenTelemetry's exporters send spans to, as JSON.
+/// Starts a mock OTLP/JSON collector. Returns its URL and the spans that it receives.
 async fn collector() -> (String, mpsc::Receiver<Value>) {
     let (spans, collected) = mpsc::channel(1_000);
     let take = async |State(spans): State<mpsc::Sender<Value>>, Json(sent): Json<Value>| {
         for resource in sent["resourceSpans"].as_array().into_iter().flatten() {
             for scope in resource["scopeSpans"].as_array().into_iter().flatten() {
                 for span in scope["spans"].as_array().into_iter().flatten() {
-                    spans.try_send(span.clone()).expect("there are few");
+                    spans.try_send(span.clone()).expect("channel has capacity");
                 }
             }
         }
@@ -48,7 +49,7 @@ async fn collector() -> (String, mpsc::Receiver<Value>) {
     };
     let router = Router::new().route("/v1/traces", post(take)).with_state(spans);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let url = format!("http://{}/v1/traces", listener.local_addr().expect("it has an address"));
+    let url = format!("http://{}/v1/traces", listener.local_addr().expect("listener is bound"));
     tokio::spawn(async move { axum::serve(listener, router).await });
     (url, collected)
 }
@@ -78,19 +79,19 @@ async fn a_trace_goes_on_where_the_record_is_applied() {
     let saves = context.span().span_context().clone();
     {
         let _within = context.clone().attach();
-        caches[0].invalidate("ann").try_now().expect("there is room");
-        caches[0].begin_write("bob").try_now().expect("there is room").insert(7);
+        caches[0].invalidate("ann").try_now().expect("queue has capacity");
+        caches[0].begin_write("bob").try_now().expect("queue has capacity").insert(7);
     }
     context.span().end();
     drop(context);
-    // Outside of any span.
-    caches[0].invalidate("eve").acked(1).await.expect("the other is there");
+    // Published outside any span.
+    caches[0].invalidate("eve").acked(1).await.expect("the other peer acknowledges");
 
     let provider = Arc::new(provider);
     let mut applied = Vec::new();
     let waiting = async {
         while applied.is_empty() {
-            // What was applied is told a moment later.
+            // The apply span is exported shortly after the record is applied.
             let _ = provider.force_flush();
             while let Ok(span) = collected.try_recv() {
                 if span["name"] == "weft apply" {
@@ -100,12 +101,14 @@ async fn a_trace_goes_on_where_the_record_is_applied() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), waiting).await.expect("the collector is told");
+    tokio::time::timeout(Duration::from_secs(30), waiting)
+        .await
+        .expect("the collector receives a span");
     for span in &applied {
         assert_eq!(span["traceId"], saves.trace_id().to_string(), "{span}");
         assert_eq!(span["parentSpanId"], saves.span_id().to_string(), "{span}");
     }
-    // Records that were applied together are one span.
+    // Records that are applied together share one span.
     assert!(applied.len() <= 2, "{applied:#?}");
     one.leave().await;
     other.leave().await;

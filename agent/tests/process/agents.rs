@@ -1,11 +1,10 @@
-//! Real `weft agent` processes, on this machine's loopback or on hosts of a [`crate::netns`] net.
+//! Harness for `weft agent` processes, on loopback or on the hosts of a [`crate::netns`] network.
 //!
-//! In: a binary and flags. Out: an [`Agent`] that says where it listens, answers status and members,
-//! and can be stopped, continued and killed. It is killed when dropped. Addresses are read from the
-//! line the agent logs when it has started (`peer started … addr=ADDR http=ADDR`), so every agent can
-//! ask for port 0 and tests run side by side.
+//! An [`Agent`] can be queried, paused, resumed and killed, and is killed on drop. Its addresses
+//! are parsed from its startup log line (`peer started … addr=ADDR http=ADDR`), so every agent can
+//! bind port 0 and tests can run concurrently.
 
-#![expect(dead_code, reason = "a toolbox: each test binary uses a part of it")]
+#![expect(dead_code, reason = "not every helper is used by a test")]
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -21,18 +20,18 @@ use serde_json::Value;
 
 use crate::netns::{Host, inside};
 
-/// An agent prints its addresses within this time, on a machine that is busy with other tests.
+/// Time allowed for an agent to log its addresses, on a machine that is busy with other tests.
 const START_WAIT: Duration = Duration::from_secs(20);
-/// An admin request is answered within this time, or it failed.
+/// Timeout of an admin request.
 const HTTP_WAIT: Duration = Duration::from_secs(5);
-/// The last lines of an agent's log are shown when a test fails.
+/// Number of trailing log lines that are printed when a test fails.
 const LOG_LINES_MAX: usize = 200;
-/// What an agent logs once it listens everywhere.
+/// Marks the line that an agent logs once all of its sockets are bound.
 const STARTED: &str = " peer started ";
-/// Status of a mesh of twenty is some 10 kB.
+/// Response size limit. The status of a 20-member mesh is about 10 kB.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
-/// How to start an agent; the same again after a kill.
+/// An agent's command line and environment. Reusable, to restart the agent after a kill.
 #[derive(Clone, Debug)]
 pub(crate) struct AgentSpec {
     bin: PathBuf,
@@ -42,7 +41,8 @@ pub(crate) struct AgentSpec {
 }
 
 impl AgentSpec {
-    /// `bin agent ARGS…`; an admin address of any free loopback port is added unless given.
+    /// Describes `bin agent ARGS…`. Unless `args` has `--http`, the admin API gets a free loopback
+    /// port.
     pub(crate) fn new<S: Into<String>>(
         bin: impl Into<PathBuf>,
         args: impl IntoIterator<Item = S>,
@@ -54,21 +54,21 @@ impl AgentSpec {
         Self { bin: bin.into(), args, env: Vec::new(), namespace: None }
     }
 
-    /// The same on a host of its own.
+    /// Runs the agent in the network namespace of `host`.
     #[must_use]
     pub(crate) fn on(mut self, host: &Host) -> Self {
         self.namespace = Some(host.namespace().to_owned());
         self
     }
 
-    /// The same with variables in its environment.
+    /// Adds environment variables.
     #[must_use]
     pub(crate) fn env(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
         self.env.extend(variables);
         self
     }
 
-    /// The same with another value of a flag, which is added when it was not given.
+    /// Sets the value of `flag`, replacing any previous value.
     #[must_use]
     pub(crate) fn with(mut self, flag: &str, value: impl ToString) -> Self {
         match self.args.iter().position(|arg| arg == flag) {
@@ -78,18 +78,18 @@ impl AgentSpec {
         self
     }
 
-    /// The command that runs the agent, its stderr piped.
+    /// Returns the command that runs the agent, with stderr piped.
     pub(crate) fn command(&self) -> Command {
         let mut command = match &self.namespace {
             Some(namespace) => {
                 let mut ip = Command::new("ip");
-                // `ip` becomes the agent: the process id is the agent's own.
+                // `ip` execs the agent, so the child's process ID is the agent's.
                 ip.args(["netns", "exec", namespace]).arg(&self.bin);
                 ip
             }
             None => Command::new(&self.bin),
         };
-        // Settings of whoever runs the tests are not the test's.
+        // Isolate the agent from settings in the test runner's environment.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("WEFT_") {
                 command.env_remove(name);
@@ -102,7 +102,7 @@ impl AgentSpec {
     }
 }
 
-/// What an agent has printed so far.
+/// State collected from an agent's stderr.
 #[derive(Debug, Default)]
 struct Log {
     mesh: Option<SocketAddr>,
@@ -122,69 +122,64 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts `bin agent ARGS…` on this machine and waits until it listens.
+    /// Starts `bin agent ARGS…` in the current network namespace and waits until it listens.
     ///
-    /// # Panics
-    /// When it does not listen in time; with its log.
+    /// Panics with the agent's log on timeout.
     pub(crate) fn spawn(bin: impl Into<PathBuf>, args: &[&str]) -> Self {
         Self::start(AgentSpec::new(bin, args.iter().copied()))
     }
 
     /// Starts an agent and waits until it listens.
     ///
-    /// # Panics
-    /// When it does not listen in time; with its log.
+    /// Panics with the agent's log on timeout.
     pub(crate) fn start(spec: AgentSpec) -> Self {
         let mut command = spec.command();
         let mut child = command.spawn().unwrap_or_else(|e| panic!("{command:?}: {e}"));
-        let stderr = child.stderr.take().expect("invariant: it is piped");
+        let stderr = child.stderr.take().expect("stderr is piped");
         let log = Arc::<(Mutex<Log>, Condvar)>::default();
         let writer = Arc::clone(&log);
         std::thread::spawn(move || follow(stderr, &writer));
 
         let (state, changed) = &*log;
         let waiting = |log: &mut Log| !log.ended && (log.mesh.is_none() || log.http.is_none());
-        let guard = state.lock().expect("no panic under the lock");
-        let (guard, _) = changed
-            .wait_timeout_while(guard, START_WAIT, waiting)
-            .expect("no panic under the lock");
+        let guard = state.lock().expect("lock is not poisoned");
+        let (guard, _) =
+            changed.wait_timeout_while(guard, START_WAIT, waiting).expect("lock is not poisoned");
         let found = guard.mesh.zip(guard.http);
         let tail: Vec<&str> = guard.tail.iter().map(String::as_str).collect();
         let Some((mesh, http)) = found else {
             let _ = child.kill();
             let _ = child.wait();
-            panic!("{command:?} does not listen; it said:\n{}", tail.join("\n"));
+            panic!("{command:?} did not start listening; log:\n{}", tail.join("\n"));
         };
         drop(guard);
         Self { spec, child, mesh, http, log }
     }
 
-    /// How it was started.
     pub(crate) fn spec(&self) -> &AgentSpec {
         &self.spec
     }
 
-    /// Where it talks to peers.
+    /// Returns the address for mesh traffic.
     pub(crate) fn mesh(&self) -> SocketAddr {
         self.mesh
     }
 
-    /// Where its admin interface listens, on its own host.
+    /// Returns the address of the admin API, within the agent's network namespace.
     pub(crate) fn http(&self) -> SocketAddr {
         self.http
     }
 
-    /// Its process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// `GET /v1/status`.
+    /// Returns the response to `GET /v1/status`.
     pub(crate) fn status(&self) -> io::Result<Value> {
         json(&self.get("/v1/status")?)
     }
 
-    /// `GET /v1/members`: the list.
+    /// Returns the member list from `GET /v1/members`.
     pub(crate) fn members(&self) -> io::Result<Vec<Value>> {
         match json(&self.get("/v1/members")?)?["members"].take() {
             Value::Array(members) => Ok(members),
@@ -192,20 +187,19 @@ impl Agent {
         }
     }
 
-    /// How many members it believes alive, itself included; 0 when it does not answer.
+    /// Returns the number of alive members, including this agent, or 0 if the request fails.
     pub(crate) fn alive(&self) -> usize {
         self.members()
             .map_or(0, |members| members.iter().filter(|member| member["state"] == "alive").count())
     }
 
-    /// `POST /v1/invalidate` of these keys.
+    /// Invalidates `keys` through `POST /v1/invalidate`.
     pub(crate) fn invalidate(&self, namespace: &str, keys: &[&str]) -> io::Result<Value> {
         let body = serde_json::json!({ "namespace": namespace, "keys": keys }).to_string();
         json(&self.request("POST", "/v1/invalidate", &body)?)
     }
 
-    /// The sum of all samples of a metric whose line begins with `prefix`: a name, or a name and
-    /// its labels.
+    /// Sums the samples of a metric. `prefix` is its name, optionally followed by labels.
     pub(crate) fn metric(&self, prefix: &str) -> io::Result<f64> {
         let body = self.get("/metrics")?;
         let rest = |line: &'_ str| line.strip_prefix(prefix).map(str::to_owned);
@@ -221,19 +215,19 @@ impl Agent {
         Ok(values.iter().sum())
     }
 
-    /// The body of a GET that succeeded.
+    /// Returns the body of a successful GET request.
     pub(crate) fn get(&self, path: &str) -> io::Result<String> {
         self.request("GET", path, "")
     }
 
-    /// The body of a GET that succeeded, asked for over TCP and without a token.
+    /// Like [`Agent::get`], but over TCP and without a bearer token.
     pub(crate) fn get_as_stranger(&self, path: &str) -> io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&self.http, HTTP_WAIT)?;
         stream.set_read_timeout(Some(HTTP_WAIT))?;
         self.ask(&mut stream, "GET", path, "")
     }
 
-    /// What a GET answers, from behind its head on, as it comes.
+    /// Sends a GET request and returns a reader for the streaming response body.
     pub(crate) fn stream(&self, path: &str, headers: &str) -> io::Result<BufReader<UnixStream>> {
         let mut stream = self.connect()?;
         write!(stream, "GET {path} HTTP/1.0\r\nHost: {}\r\n{headers}\r\n", self.http)?;
@@ -251,7 +245,7 @@ impl Agent {
     }
 
     fn connect(&self) -> io::Result<UnixStream> {
-        // The socket beside the address: over TCP, changes would need a token.
+        // Use the agent's abstract Unix socket, because mutating requests over TCP need a token.
         let name = LocalAddr::from_abstract_name(format!("weft/{}", self.http))?;
         let connect = || UnixStream::connect_addr(&name);
         let stream = match &self.spec.namespace {
@@ -270,7 +264,7 @@ impl Agent {
         path: &str,
         body: &str,
     ) -> io::Result<String> {
-        // HTTP/1.0: the answer is not chunked and ends with the connection.
+        // With HTTP/1.0, the response is not chunked and ends when the connection closes.
         write!(
             stream,
             "{method} {path} HTTP/1.0\r\nHost: {}\r\nContent-Type: application/json\r\n\
@@ -280,8 +274,9 @@ impl Agent {
         )?;
         let mut answer = String::new();
         stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;
-        let (head, body) =
-            answer.split_once("\r\n\r\n").ok_or_else(|| invalid(format!("no HTTP: {answer:?}")))?;
+        let (head, body) = answer
+            .split_once("\r\n\r\n")
+            .ok_or_else(|| invalid(format!("not an HTTP response: {answer:?}")))?;
         let status = head.split(' ').nth(1).unwrap_or_default();
         if !status.starts_with('2') {
             return Err(invalid(format!("{method} {path}: {status}: {body}")));
@@ -289,45 +284,43 @@ impl Agent {
         Ok(body.to_owned())
     }
 
-    /// Stops the process where it is (SIGSTOP).
+    /// Pauses the process with SIGSTOP.
     pub(crate) fn pause(&self) {
         self.signal(libc::SIGSTOP);
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Resumes the process with SIGCONT.
     pub(crate) fn resume(&self) {
         self.signal(libc::SIGCONT);
     }
 
-    /// Asks it to leave (SIGTERM) and waits for its end.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
-    /// # Panics
-    /// When it has not ended in time; with its log.
+    /// Panics with the agent's log on timeout.
     pub(crate) fn terminate(mut self, within: Duration) -> ExitStatus {
         self.signal(libc::SIGTERM);
         let begin = Instant::now();
         loop {
-            if let Some(status) = self.child.try_wait().expect("our own child") {
+            if let Some(status) = self.child.try_wait().expect("poll the child") {
                 return status;
             }
-            assert!(begin.elapsed() < within, "still there after {within:?}:\n{}", self.log());
+            assert!(begin.elapsed() < within, "still running after {within:?}:\n{}", self.log());
             std::thread::sleep(POLL);
         }
     }
 
-    /// Kills it (SIGKILL) and returns how to start it again.
+    /// Kills the process with SIGKILL and returns its spec, for a restart.
     pub(crate) fn kill(mut self) -> AgentSpec {
         self.end();
         self.spec.clone()
     }
 
-    /// The last lines it printed.
+    /// Returns the last lines of the log.
     pub(crate) fn log(&self) -> String {
-        let log = self.log.0.lock().expect("no panic under the lock");
+        let log = self.log.0.lock().expect("lock is not poisoned");
         log.tail.iter().map(|line| format!("{line}\n")).collect()
     }
 
-    /// Sends it a signal.
     pub(crate) fn signal(&self, number: i32) {
         signal(&self.child, number);
     }
@@ -347,13 +340,13 @@ impl Drop for Agent {
     }
 }
 
-/// How often a condition is looked at: the admin interface answers in well under a millisecond.
+/// Polling interval. The admin API responds in well under a millisecond.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 
-/// Sends a signal to a process of ours that nobody has waited for yet.
+/// Sends a signal to a child process that has not been reaped.
 pub(crate) fn signal(child: &Child, number: i32) {
     let pid = i32::try_from(child.id()).expect("process ids are positive i32");
-    // SAFETY: a plain system call. The child has not been waited for, so the id is its own.
+    // SAFETY: `kill` takes no pointers. The child has not been reaped, so its ID was not reused.
     let result = unsafe { libc::kill(pid, number) };
     assert_eq!(result, 0, "signal {number} to {pid}: {}", io::Error::last_os_error());
 }
@@ -362,7 +355,7 @@ pub(crate) fn signal(child: &Child, number: i32) {
 fn follow(stderr: ChildStderr, log: &(Mutex<Log>, Condvar)) {
     let (state, changed) = log;
     for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-        let mut log = state.lock().expect("no panic under the lock");
+        let mut log = state.lock().expect("lock is not poisoned");
         if line.contains(STARTED) {
             log.mesh = log.mesh.or_else(|| address_after(&line, " addr="));
             log.http = log.http.or_else(|| address_after(&line, " http="));
@@ -373,11 +366,11 @@ fn follow(stderr: ChildStderr, log: &(Mutex<Log>, Condvar)) {
         log.tail.push_back(line);
         changed.notify_all();
     }
-    state.lock().expect("no panic under the lock").ended = true;
+    state.lock().expect("lock is not poisoned").ended = true;
     changed.notify_all();
 }
 
-/// The address in a field of a log line; text may stand in quotes.
+/// Parses the address in a field of a log line. The value may be quoted.
 fn address_after(line: &str, field: &str) -> Option<SocketAddr> {
     let (_, rest) = line.split_once(field)?;
     let rest = rest.trim_start_matches('"');

@@ -1,8 +1,6 @@
-//! Questions about a mesh of agents that many tests ask: do they see each other, have all applied
-//! the same, was anything flushed.
+//! Helpers that start a mesh of agents, publish to it and check that it converges.
 //!
-//! In: running agents. Out: answers of the moment, and waiting for them; an agent that does not answer
-//! means "not yet".
+//! The predicates treat an unresponsive agent as "not yet", so they can be polled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
@@ -19,11 +17,11 @@ use crate::agents::{Agent, AgentSpec, POLL};
 
 /// The binary under test.
 pub(crate) const WEFT: &str = env!("CARGO_BIN_EXE_weft");
-/// Whatever a mesh does by itself, it has done after this time, on a machine busy with other tests.
+/// Time allowed for a mesh to converge, on a machine that is busy with other tests.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 /// The namespace that tests publish in.
 pub(crate) const NAMESPACE: &str = "users";
-/// Keys in one admin request: small enough that a request is answered in time at high loss.
+/// Small enough that an admin request completes in time under heavy packet loss.
 const KEYS_PER_REQUEST: usize = 500;
 
 /// Runs the binary to completion, without this process's `WEFT_*` variables.
@@ -34,27 +32,27 @@ pub(crate) fn weft(args: &[&str]) -> Output {
             command.env_remove(name);
         }
     }
-    command.args(args).output().expect("the binary runs")
+    command.args(args).output().expect("run the binary")
 }
 
-/// A new key in a file of its own, and its id.
+/// Generates a key file and returns its path and the key's ID.
 pub(crate) fn new_key_file(dir: &TempDir, name: &str) -> (PathBuf, String) {
     let made = weft(&["keys", "new"]);
     assert!(made.status.success());
     let path = dir.path().join(name);
-    std::fs::write(&path, &made.stdout).expect("room");
-    std::fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("our own file");
-    let said = String::from_utf8(made.stderr).expect("text");
-    let id = said.trim().rsplit(' ').next().expect("its id").to_owned();
+    std::fs::write(&path, &made.stdout).expect("write the key file");
+    std::fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("set permissions");
+    let said = String::from_utf8(made.stderr).expect("valid UTF-8");
+    let id = said.trim().rsplit(' ').next().expect("a key ID").to_owned();
     (path, id)
 }
 
-/// An agent on loopback, on any free port.
+/// Returns the spec of an agent on a free loopback port.
 pub(crate) fn loopback_agent(name: &str) -> AgentSpec {
     AgentSpec::new(WEFT, ["--name", name, "--bind", "127.0.0.1:0"])
 }
 
-/// Starts agents on loopback that all have the first one as their seed.
+/// Starts a mesh of agents on loopback, with the first as the seed.
 pub(crate) fn loopback_mesh(names: &[&str]) -> Vec<Agent> {
     let mut agents: Vec<Agent> = Vec::new();
     for name in names {
@@ -69,12 +67,12 @@ pub(crate) fn loopback_mesh(names: &[&str]) -> Vec<Agent> {
     agents
 }
 
-/// Waits until each agent sees exactly these agents alive, and has taken over their heads.
+/// Waits until each agent is ready and sees exactly `agents` as alive.
 pub(crate) fn wait_for_agreement(agents: &[Agent]) {
-    wait_until("all agents agree on who is there", SOON, || agree(agents));
+    wait_until("membership converges", SOON, || agree(agents));
 }
 
-/// Whether each of these agents is ready and sees exactly these agents alive.
+/// Returns whether each agent is ready and sees exactly `agents` as alive.
 pub(crate) fn agree(agents: &[Agent]) -> bool {
     let Some(names) = agents.iter().map(name_and_ready).collect::<Option<Vec<_>>>() else {
         return false;
@@ -89,17 +87,17 @@ fn name_and_ready(agent: &Agent) -> Option<String> {
     (status["ready"] == true).then_some(name)
 }
 
-/// The members an agent sees in a state.
+/// Returns the names of the members that `agent` sees in `state`.
 pub(crate) fn names_in_state(agent: &Agent, state: &str) -> Option<BTreeSet<String>> {
     let members = agent.members().ok()?;
     let named = |member: &Value| member["name"].as_str().map(ToOwned::to_owned);
     members.iter().filter(|member| member["state"] == state).map(named).collect()
 }
 
-/// How far an agent is with each origin: (peer, boot) to the last record applied without a gap.
+/// Maps each origin (peer, generation) to the last sequence number applied without a gap.
 pub(crate) type Vector = BTreeMap<(String, u64), u64>;
 
-/// The version vector of an agent that lacks nothing; `None` while it lacks something.
+/// Returns an agent's version vector, or `None` while any of its streams has a gap.
 pub(crate) fn complete_vector(agent: &Agent) -> Option<Vector> {
     let status = agent.status().ok()?;
     let mut vector = Vector::new();
@@ -108,7 +106,7 @@ pub(crate) fn complete_vector(agent: &Agent) -> Option<Vector> {
             return None;
         }
         let applied = stream["applied"].as_u64()?;
-        // A peer that never published has no stream, or an empty one: the same thing.
+        // A peer that never published may have no stream or an empty one. Treat both alike.
         if applied > 0 {
             let origin = (stream["peer"].as_str()?.to_owned(), stream["boot"].as_u64()?);
             vector.insert(origin, applied);
@@ -117,20 +115,20 @@ pub(crate) fn complete_vector(agent: &Agent) -> Option<Vector> {
     Some(vector)
 }
 
-/// What all have applied, if all have applied the same and lack nothing.
+/// Returns the version vector that all agents share, if they agree and have no gaps.
 pub(crate) fn common_vector(agents: &[Agent]) -> Option<Vector> {
     let first = complete_vector(agents.first()?)?;
     let same = |agent: &Agent| complete_vector(agent).is_some_and(|vector| vector == first);
     agents[1..].iter().all(same).then_some(first)
 }
 
-/// Waits until all lack nothing and have applied the same, `records` in all.
+/// Waits until all agents have applied the same `records` records, without gaps.
 pub(crate) fn wait_for_convergence(agents: &[Agent], records: u64, deadline: Duration) {
     wait_for_vector(agents, deadline, |vector| vector.values().sum::<u64>() == records);
 }
 
-/// Waits until all lack nothing and have applied the same, and that is as it should be. Says how far
-/// each agent is when it does not come to that.
+/// Waits until all agents share a gap-free version vector that satisfies `predicate`. Prints each
+/// agent's streams on timeout.
 pub(crate) fn wait_for_vector(
     agents: &[Agent],
     deadline: Duration,
@@ -146,37 +144,36 @@ pub(crate) fn wait_for_vector(
             let streams = agent.status().map(|mut status| status["streams"].take());
             eprintln!("{}: {streams:?}", agent.mesh());
         }
-        panic!("not within {deadline:?}: all have applied the same");
+        panic!("version vectors did not converge within {deadline:?}");
     }
 }
 
-/// The sum of a metric over these agents.
+/// Sums a metric over `agents`.
 pub(crate) fn metric_of_all(agents: &[Agent], name: &str) -> f64 {
-    agents.iter().map(|agent| agent.metric(name).expect("the agent answers")).sum()
+    agents.iter().map(|agent| agent.metric(name).expect("fetch metrics")).sum()
 }
 
-/// How often each of these agents has flushed its caches, for each reason.
+/// Returns each agent's flush counters, one line per reason.
 pub(crate) fn flushes(agents: &[Agent]) -> Vec<Vec<String>> {
     let of = |agent: &Agent| {
-        let metrics = agent.get("/metrics").expect("the agent answers");
+        let metrics = agent.get("/metrics").expect("fetch metrics");
         let lines = metrics.lines().filter(|line| line.starts_with("weft_flushes_total"));
         lines.map(ToOwned::to_owned).collect()
     };
     agents.iter().map(of).collect()
 }
 
-/// Publishes this many keys that begin with `prefix` on one agent, without loss whatever the queue
-/// does.
+/// Invalidates `count` keys that start with `prefix`, and asserts that all were published.
 pub(crate) fn publish(agent: &Agent, prefix: &str, count: usize) {
     let keys: Vec<String> = (0..count).map(|n| format!("{prefix}-{n}")).collect();
     for part in keys.chunks(KEYS_PER_REQUEST) {
         let part: Vec<&str> = part.iter().map(String::as_str).collect();
-        let answer = agent.invalidate(NAMESPACE, &part).expect("the agent takes the keys");
+        let answer = agent.invalidate(NAMESPACE, &part).expect("invalidate the keys");
         assert_eq!(answer["published"], part.len(), "{answer}");
     }
 }
 
-/// [`publish`] on all of these agents at the same time.
+/// Runs [`publish`] on all agents concurrently.
 pub(crate) fn publish_on_all(agents: &[Agent], prefix: &str, count_each: usize) {
     std::thread::scope(|scope| {
         for agent in agents {

@@ -1,7 +1,7 @@
-//! Callers who wait until agents have applied a write: under loss, and when one of the agents is killed.
+//! Acknowledged writes under packet loss and when a peer is killed.
 //!
-//! The writer is a mesh of this process on the first host, and the agents are on the others. What an
-//! answer says is held against what the agents say of themselves.
+//! The writer is an in-process mesh on the first host, and agents run on the others.
+//! Acknowledgements are checked against each agent's own status.
 
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::agents::Agent;
 use crate::netns::Net;
 use crate::support::{NAMESPACE, SOON, wait_for_convergence};
 
-/// Callers who wait at the same time for one peer that is killed.
+/// Number of concurrent callers that wait for the killed peer.
 const CALLERS: usize = 50;
-/// Far longer than it takes until all of them wait.
+/// Far longer than it takes for all callers to start waiting.
 const PATIENCE: Duration = Duration::from_secs(8);
 
 type Answer = Result<Acks, AckError>;
@@ -33,33 +33,33 @@ fn writer_among_agents(net: &Net) -> (Vec<Agent>, Mesh) {
 
 fn wait_until_all_are_there(agents: &[Agent], writer: &Mesh) {
     let everyone = agents.len() + 1;
-    wait_until("all see each other", SOON, || {
+    wait_until("membership converges", SOON, || {
         alive(writer) == everyone && agents.iter().all(|agent| agent.alive() == everyone)
     });
 }
 
-/// The agents' names, ascending.
+/// Returns the agents' names, sorted.
 fn names(net: &Net) -> Vec<String> {
     net.hosts()[1..].iter().map(|host| format!("host-{}", host.ip)).collect()
 }
 
-/// Who has confirmed, ascending.
+/// Returns the names of the peers that acknowledged, sorted.
 fn confirmed(acks: &Acks) -> Vec<String> {
     let mut by: Vec<String> = acks.by.iter().map(|ack| ack.peer.clone()).collect();
     by.sort_unstable();
     by
 }
 
-/// Up to which record an agent has applied the writer's stream, as it says itself.
+/// Returns the agent's applied position in the writer's stream, according to its status.
 fn applied(agent: &Agent, writer: &Mesh) -> Option<u64> {
-    let status = agent.status().expect("the agent answers");
+    let status = agent.status().expect("fetch the status");
     let mut streams = status["streams"].as_array()?.iter();
     streams.find(|stream| stream["peer"] == writer.name())?["applied"].as_u64()
 }
 
 #[test]
 fn at_20_percent_loss_every_peer_that_is_said_to_have_applied_a_write_has() {
-    /// At the same time: a record that arrives tells of those that were lost before it.
+    /// Writes overlap, so that a later record reveals the loss of earlier ones.
     const WRITES_AT_ONCE: usize = 8;
     const ROUNDS: usize = 50;
     let net = Net::new(5);
@@ -73,7 +73,7 @@ fn at_20_percent_loss_every_peer_that_is_said_to_have_applied_a_write_has() {
                 for round in 0..ROUNDS {
                     let write = writer.invalidate(NAMESPACE, format!("{caller}-{round}"));
                     let acks = block_on(write.acked(4).timeout(SOON));
-                    let acks = acks.expect("four others are live");
+                    let acks = acks.expect("four peers acknowledge");
                     for agent in agents {
                         let (applied, seq) = (applied(agent, writer), acks.seq);
                         assert!(applied >= Some(seq), "{applied:?} of {seq}: {}", agent.mesh());
@@ -86,7 +86,7 @@ fn at_20_percent_loss_every_peer_that_is_said_to_have_applied_a_write_has() {
     wait_for_convergence(&agents, (WRITES_AT_ONCE * ROUNDS) as u64, SOON);
 }
 
-/// Callers who each publish a key, and wait for so many peers to apply it.
+/// Spawns callers that each invalidate a key and wait for `peers` acknowledgements.
 fn callers(writer: &Mesh, peers: usize) -> Vec<JoinHandle<Answer>> {
     let call = |n: usize| {
         let writer = writer.clone();
@@ -99,10 +99,10 @@ fn callers(writer: &Mesh, peers: usize) -> Vec<JoinHandle<Answer>> {
     (0..CALLERS).map(call).collect()
 }
 
-/// What they were told; none of them is left waiting.
+/// Collects the callers' results, and asserts that none of them hangs.
 fn answers(callers: Vec<JoinHandle<Answer>>) -> Vec<Answer> {
-    wait_until("each caller has an answer", SOON, || callers.iter().all(JoinHandle::is_finished));
-    callers.into_iter().map(|caller| caller.join().expect("it does not panic")).collect()
+    wait_until("all callers return", SOON, || callers.iter().all(JoinHandle::is_finished));
+    callers.into_iter().map(|caller| caller.join().expect("caller does not panic")).collect()
 }
 
 #[test]
@@ -110,16 +110,16 @@ fn callers_who_wait_for_a_killed_peer_are_told_and_those_who_need_fewer_have_the
     let net = Net::new(5);
     let (mut agents, writer) = writer_among_agents(&net);
     let everyone = names(&net);
-    let (killed, living) = everyone.split_last().expect("there are four");
-    let victim = agents.pop().expect("there are four");
-    // It confirms nothing from now on, so that all of them wait as it is killed.
+    let (killed, living) = everyone.split_last().expect("four agents");
+    let victim = agents.pop().expect("four agents");
+    // Pause it first, so that all callers are still waiting when it is killed.
     victim.pause();
     let for_all = callers(&writer, 4);
-    wait_until("they wait", SOON, || writer.metrics().acks_waiting == CALLERS as u64);
+    wait_until("all callers are waiting", SOON, || writer.metrics().acks_waiting == CALLERS as u64);
     let spec = victim.kill();
 
     for answer in answers(callers(&writer, 3)) {
-        assert_eq!(confirmed(&answer.expect("three others are live")), living);
+        assert_eq!(confirmed(&answer.expect("three peers acknowledge")), living);
     }
     for answer in answers(for_all) {
         let Err(AckError::Unconfirmed { acks, missing }) = &answer else { panic!("{answer:?}") };
@@ -130,7 +130,7 @@ fn callers_who_wait_for_a_killed_peer_are_told_and_those_who_need_fewer_have_the
     agents.push(Agent::start(spec));
     wait_until_all_are_there(&agents, &writer);
     for answer in answers(callers(&writer, 4)) {
-        assert_eq!(confirmed(&answer.expect("four others are live")), everyone);
+        assert_eq!(confirmed(&answer.expect("four peers acknowledge")), everyone);
     }
     wait_for_convergence(&agents, 3 * CALLERS as u64, SOON);
 }

@@ -1,5 +1,6 @@
-//! Hosts whose address changes, hosts with several, and hosts of both IP versions: peers find together by
-//! themselves, or say what is wrong.
+//! Address discovery on hosts that change address, are multi-homed or mix IPv4 and IPv6.
+//!
+//! Peers must either find each other without configuration or warn about the problem.
 
 use std::net::SocketAddr;
 
@@ -9,7 +10,7 @@ use super::{GROUP, Host, Net, PORT, SOON, WEFT, agent_on, publish_on_all};
 use crate::agents::{Agent, AgentSpec};
 use crate::support::{agree, flushes, wait_for_agreement, wait_for_convergence};
 
-/// An agent that is bound to all addresses of its host, of one IP version or both.
+/// Returns the spec of an agent that binds a wildcard address, IPv4-only or dual-stack.
 fn unbound(host: &Host, name: &str, bind: &str) -> AgentSpec {
     AgentSpec::new(WEFT, ["--name", name, "--bind", bind, "--insecure"]).on(host)
 }
@@ -44,20 +45,20 @@ fn a_host_that_gets_another_address_is_back_without_a_restart() {
 
     let moved = SocketAddr::from((hosts[2].readdress(99), PORT)).to_string();
     publish_on_all(&agents, "meanwhile", 100);
-    wait_until("all know the new address", SOON, || {
+    wait_until("all agents see the new address", SOON, || {
         agree(&agents)
             && agents.iter().all(|agent| address_of(agent, "mover").as_ref() == Some(&moved))
     });
     publish_on_all(&agents, "after", 100);
     wait_for_convergence(&agents, 900, SOON);
-    assert_eq!(flushes(&agents), flushed, "nothing was given up");
+    assert_eq!(flushes(&agents), flushed, "no cache was flushed");
 }
 
 #[test]
 fn hosts_whose_default_route_leads_elsewhere_are_told_where_they_are_reached() {
     let net = Net::new(3);
     let hosts = net.hosts();
-    // The seed itself, and one that asks it.
+    // Cover both the seed and a peer that joins through it.
     hosts[0].add_detour();
     hosts[2].add_detour();
     let seed = hosts[0].addr(PORT);
@@ -99,10 +100,10 @@ fn peers_that_start_before_their_network_is_up_are_found_by_multicast() {
     ];
     let agents = specs.map(|spec| Agent::start(spec.with("--multicast", GROUP)));
     let is_told = |agent: &Agent| warns(agent, &["multicast reaches no other host"]);
-    wait_until("they say so", SOON, || agents[1..].iter().all(is_told));
+    wait_until("disconnected agents warn", SOON, || agents[1..].iter().all(is_told));
     late.iter().for_each(|host| host.link(true));
     wait_for_agreement(&agents);
-    wait_until("they no longer say so", SOON, || !agents.iter().any(is_told));
+    wait_until("the warning clears", SOON, || !agents.iter().any(is_told));
 }
 
 #[test]
@@ -123,7 +124,9 @@ fn a_wrong_address_to_tell_is_named_by_who_has_it_and_by_who_is_asked() {
     let spec = agent_on(&net, 1).with("--seed", hosts[0].addr(PORT));
     let wrong = Agent::start(spec.with("--advertise", "192.0.2.33:7946"));
     let (real, told) = (hosts[1].addr(PORT).to_string(), "192.0.2.33:7946");
-    wait_until("it says so itself", SOON, || warns(&wrong, &[&real, told, "advertise"]));
-    wait_until("the other says so", SOON, || warns(&seed, &[&real, told, "advertise"]));
-    assert_ne!(wrong.status().unwrap()["ready"], true, "it serves nobody's writes");
+    wait_until("the misconfigured agent warns", SOON, || {
+        warns(&wrong, &[&real, told, "advertise"])
+    });
+    wait_until("the seed warns", SOON, || warns(&seed, &[&real, told, "advertise"]));
+    assert_ne!(wrong.status().unwrap()["ready"], true, "an unreachable agent is not ready");
 }

@@ -1,10 +1,9 @@
-//! Invalidations of tags, prefixes and everything, soft and hard, all the time and under loss, beside
-//! readers who compare with the truth.
+//! Stress test of hard and soft invalidations by tag, prefix and namespace, under packet loss.
 //!
-//! The source of all values has one version, which each change raises, and a load returns it: so a value
-//! tells how old it is. Writers note what each of their records covers. Once a reader's peer has applied
-//! a record, no value that it covers may be returned that is older than the record's change; one that
-//! is marked as stale may be, as long as only soft records cover it.
+//! The source has one version counter. Each change increments it and each load returns it, so a
+//! value reveals its age. Writers log which keys each record covers. Once a reader's peer has
+//! applied a record, it must not return a covered value older than that record's change. The
+//! exception is a value marked as stale, if only soft invalidations cover it.
 
 use std::iter::repeat_n;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -24,16 +23,17 @@ use crate::support::{NAMESPACE, SOON};
 /// The first peers write, and the others read.
 const WRITERS: usize = 2;
 const PEERS: usize = 4;
-/// Two, so that each finds the other one loading.
+/// Two, so that one reader can find the other's load in flight.
 const READERS_EACH: usize = 2;
-/// Tags, and as many prefixes; there is a key for each pair.
+/// Number of tags, and of prefixes. There is one key for each combination.
 const GROUPS: usize = 8;
 const KEYS: usize = GROUPS * GROUPS;
-/// Between two changes of a writer. With a hundred a second for each key, a good part of them is cached.
+/// Pause between a writer's changes. At about 100 invalidations per key and second, a good share of
+/// the keys stays cached.
 const PAUSE: Duration = Duration::from_millis(2);
-/// What the source takes to answer.
+/// Latency of the source.
 const LOAD: Duration = Duration::from_micros(200);
-/// Values that all readers together have out of their caches, unmarked and marked: some seconds' worth.
+/// Total fresh and stale hits to check before the test ends, which takes a few seconds.
 const CURRENT_MIN: usize = 20_000;
 const STALE_MIN: usize = 300;
 
@@ -54,24 +54,24 @@ impl Scope {
     }
 }
 
-/// What one record says.
+/// The invalidation in one record.
 struct Change {
     scope: Scope,
     is_soft: bool,
-    /// The source's, from this change on.
+    /// The source's version after this change.
     version: u64,
 }
 
-/// Where all values come from.
+/// The source of truth.
 #[derive(Default)]
 struct Source {
     version: AtomicU64,
-    /// Each writer's, in the order of its stream.
+    /// Each writer's changes, in stream order.
     changes: [Mutex<Vec<Change>>; WRITERS],
 }
 
 impl Source {
-    /// Changes the source, and then invalidates what that concerns, until it is told to stop.
+    /// Repeatedly changes the source and invalidates the affected keys, until `stop` is set.
     fn change(&self, writer: usize, mesh: &Mesh, stop: &AtomicBool) {
         let mut rng = Rng::new(writer as u64);
         while !stop.load(SeqCst) {
@@ -82,7 +82,7 @@ impl Source {
                 _ => Scope::Prefix(group),
             };
             let version = self.version.fetch_add(1, SeqCst) + 1;
-            let mut changes = self.changes[writer].lock().expect("no panic under the lock");
+            let mut changes = self.changes[writer].lock().expect("lock is not poisoned");
             changes.push(Change { scope, is_soft, version });
             drop(changes);
             match scope {
@@ -104,20 +104,20 @@ fn publish<K: AsRef<[u8]>>(invalidate: Invalidate<'_, K>, is_soft: bool) {
     invalidate.blocking().expect("the queue is not full");
 }
 
-/// The least version of a key that may be returned.
+/// The lowest versions of a key that a cache may return.
 #[derive(Clone, Copy, Default)]
 struct Least {
     current: u64,
-    /// With the mark.
+    /// Applies to values marked as stale.
     stale: u64,
 }
 
-/// Values that readers had out of their caches. They go on together, since one that reads alone finds
-/// nobody loading, and so nothing stale.
+/// Hit counts shared by all readers. They stop together, because a lone reader never finds a load
+/// in flight and so never gets a stale value.
 #[derive(Default)]
 struct Seen {
     current: AtomicUsize,
-    /// With the mark.
+    /// Hits marked as stale.
     stale: AtomicUsize,
 }
 
@@ -132,7 +132,7 @@ struct Reader<'a> {
     seen: &'a Seen,
     cache: Cache<u64>,
     source: Arc<Source>,
-    /// Records of each writer that this peer has applied.
+    /// Number of records from each writer that this peer has applied.
     applied: [usize; WRITERS],
     least: [Least; KEYS],
 }
@@ -150,15 +150,15 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Learns what this peer has applied by now.
+    /// Raises `min_versions` according to the records that this peer has applied so far.
     fn look(&mut self) {
         block_on(self.mesh.refresh());
         let streams = self.mesh.status().streams;
         for (writer, changes) in self.source.changes.iter().enumerate() {
             let name = format!("host-{writer}");
             let Some(stream) = streams.iter().find(|stream| stream.peer == name) else { continue };
-            let applied = usize::try_from(stream.applied).expect("few");
-            let changes = changes.lock().expect("no panic under the lock");
+            let applied = usize::try_from(stream.applied).expect("fits in usize");
+            let changes = changes.lock().expect("lock is not poisoned");
             for change in &changes[self.applied[writer]..applied] {
                 for key in (0..KEYS).filter(|&key| change.scope.covers(key)) {
                     let least = &mut self.least[key];
@@ -172,7 +172,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads each key in both ways, and loads what is not there.
+    /// Reads each key with and without allowing stale values, and loads it on a miss.
     fn read_all(&mut self) {
         for key in 0..KEYS {
             if key % GROUPS == 0 {
@@ -185,7 +185,8 @@ impl<'a> Reader<'a> {
             }
             let (cache, source, name) =
                 (self.cache.clone(), Arc::clone(&self.source), text.clone());
-            // What a load returns is stored without tags. So this one stores its value itself, and fails.
+            // A loader's result is stored without tags, so this loader fills the entry itself and
+            // returns an error.
             let load = async move || {
                 let reservation = cache.reserve(&name);
                 let version = source.version.load(SeqCst);
@@ -223,7 +224,7 @@ fn nothing_is_read_that_a_storm_of_broad_invalidations_dropped_and_stale_values_
     let stop = AtomicBool::new(false);
     let read = |mesh| {
         let mut reader = Reader::new(mesh, &source, &seen);
-        wait_until("enough was read", SOON, || {
+        wait_until("enough hits are checked", SOON, || {
             (0..10).for_each(|_| reader.read_all());
             seen.is_enough()
         });
@@ -237,12 +238,13 @@ fn nothing_is_read_that_a_storm_of_broad_invalidations_dropped_and_stale_values_
         let all: Vec<_> = all.map(|mesh| scope.spawn(|| read(mesh))).collect();
         let ended: Vec<_> = all.into_iter().map(ScopedJoinHandle::join).collect();
         stop.store(true, SeqCst);
-        assert!(ended.iter().all(Result::is_ok), "a reader says why");
+        assert!(ended.iter().all(Result::is_ok), "a reader panicked");
     });
-    let published = source.changes.each_ref().map(|changes| changes.lock().expect("fine").len());
+    let published =
+        source.changes.each_ref().map(|changes| changes.lock().expect("not poisoned").len());
     for mesh in readers {
         let mut reader = Reader::new(mesh, &source, &seen);
-        wait_until("everything is applied", SOON, || {
+        wait_until("all records are applied", SOON, || {
             reader.look();
             reader.applied == published
         });

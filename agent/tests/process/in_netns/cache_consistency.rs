@@ -1,9 +1,9 @@
-//! Caches in real processes, read and written all the time, compared with the truth.
+//! Eventual consistency of caches in separate processes, under continuous writes and faults.
 //!
-//! Each host runs an application with a cache in front of one file that all share, the truth. It
-//! reads keys through the cache and now and then changes one: the file first, then the invalidation.
-//! Faults come and go meanwhile. When the writers have stopped, every cached value must become what
-//! the file says: nothing else would ever drop a stale one.
+//! Each host runs an application with a cache in front of one shared file, the source. It reads
+//! keys through the cache and occasionally changes one, first writing the file and then
+//! invalidating the key. After the writers stop, every cached value must converge to the file's,
+//! since only invalidations remove stale entries.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -20,24 +20,24 @@ use crate::agents::signal;
 use crate::netns::{Cut, Net};
 use crate::support::{SOON, WEFT};
 
-/// Writes a second on each host; it reads four times as often.
+/// Writes per second on each host. Reads are four times as frequent.
 const RATE: u32 = 1_000;
-/// Few enough that all are cached everywhere in a second, and each is rewritten every second.
+/// Few enough that every host caches all keys within a second, and each key changes every second.
 const KEYS: u32 = 2_000;
-/// Keys that a cache holds at the end, at least: else there was nothing to compare.
+/// Minimum number of cached keys at the end, so that the check is not vacuous.
 const KEYS_HELD_MIN: u64 = 50;
-/// How long most faults last. A crash is known to all in less.
+/// Duration of most faults. Longer than failure detection takes.
 const FAULT: Duration = Duration::from_secs(6);
 const PORT: u16 = 7946;
 
-/// One host's application.
+/// The application process on one host.
 struct Reader {
     child: Child,
     report: Arc<Mutex<Value>>,
 }
 
 impl Reader {
-    /// Starts the application of a host; `life` tells the processes of a test apart.
+    /// Starts the application on `host`. `instance` is unique among the processes of a test.
     fn start(net: &Net, dir: &Path, host: usize, life: usize, flags: &[&str]) -> Self {
         let at = &net.hosts()[host];
         let mut command = at.command(WEFT);
@@ -57,16 +57,16 @@ impl Reader {
         if host > 0 {
             set("--seed", net.hosts()[0].addr(PORT).to_string());
         }
-        let log = File::create(dir.join(format!("{life}.stderr"))).expect("a log");
+        let log = File::create(dir.join(format!("{life}.stderr"))).expect("create the log file");
         command.args(flags).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
         let mut child = command.spawn().expect("the process starts");
-        let stdout = child.stdout.take().expect("invariant: it is piped");
+        let stdout = child.stdout.take().expect("stdout is piped");
         let report = Arc::<Mutex<Value>>::default();
         let heard = Arc::clone(&report);
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 if let Ok(said) = serde_json::from_str(&line) {
-                    *heard.lock().expect("no panic under the lock") = said;
+                    *heard.lock().expect("lock is not poisoned") = said;
                 }
             }
         });
@@ -74,13 +74,13 @@ impl Reader {
     }
 
     fn tell(&mut self, order: &str) {
-        let stdin = self.child.stdin.as_mut().expect("invariant: it is piped");
-        writeln!(stdin, "{order}").expect("the process reads");
+        let stdin = self.child.stdin.as_mut().expect("stdin is piped");
+        writeln!(stdin, "{order}").expect("write the command");
     }
 
-    /// What it said last; it says something five times a second.
+    /// Returns the latest report. The process prints five per second.
     fn says(&self) -> Value {
-        self.report.lock().expect("no panic under the lock").clone()
+        self.report.lock().expect("lock is not poisoned").clone()
     }
 }
 
@@ -91,9 +91,9 @@ impl Drop for Reader {
     }
 }
 
-/// Applications on all hosts of a net.
+/// The applications on all hosts of a network.
 struct Readers {
-    // Dropped in this order: no process outlives the directory it writes to, or its host.
+    // Drop order matters: the processes must not outlive their directory or their hosts.
     readers: Vec<Reader>,
     lives: usize,
     dir: tempfile::TempDir,
@@ -101,12 +101,12 @@ struct Readers {
 }
 
 impl Readers {
-    /// One for each host; `flags` for the last one.
+    /// Starts one application per host, and passes `flags` to the last.
     fn start(hosts: usize, flags: &[&str]) -> Self {
         let net = Net::new(hosts);
         let dir = tempfile::tempdir().expect("a directory");
-        let store = File::create_new(dir.path().join("store")).expect("the truth");
-        store.set_len(u64::from(KEYS) * 8).expect("the truth");
+        let store = File::create_new(dir.path().join("store")).expect("create the source file");
+        store.set_len(u64::from(KEYS) * 8).expect("size the source file");
         let start = |host| {
             let flags = if host + 1 == hosts { flags } else { &[] };
             Reader::start(&net, dir.path(), host, host, flags)
@@ -119,23 +119,22 @@ impl Readers {
     }
 
     fn wait_until_all_are_there(&self) {
-        wait_until("all see each other", SOON, || {
+        wait_until("membership converges", SOON, || {
             self.readers.iter().all(|reader| reader.says()["alive"] == self.readers.len())
         });
     }
 
-    /// Kills one with no warning and starts it again under its name.
+    /// Kills an application with SIGKILL and restarts it under the same name.
     fn restart(&mut self, host: usize) {
         let killed = &mut self.readers[host].child;
-        killed.kill().expect("it runs");
-        killed.wait().expect("our own child");
+        killed.kill().expect("kill the child");
+        killed.wait().expect("reap the child");
         let next = Reader::start(&self.net, self.dir.path(), host, self.lives, &[]);
         self.lives += 1;
         self.readers[host] = next;
     }
 
-    /// Stops the writers, and waits until every cache holds nothing but the truth, and a good part
-    /// of it.
+    /// Stops the writers, and waits until every cache is well filled and has no stale entry.
     fn settle(mut self) {
         self.readers.iter_mut().for_each(|reader| reader.tell("stop"));
         wait_until("the writers have stopped", SOON, || {
@@ -143,11 +142,11 @@ impl Readers {
         });
         self.wait_until_all_are_there();
         for host in 0..self.readers.len() {
-            wait_until(&format!("host {host} holds the truth only"), SOON, || {
+            wait_until(&format!("host {host} has no stale entry"), SOON, || {
                 let reader = &mut self.readers[host];
                 let said = reader.says();
                 assert_eq!(said["error"], Value::Null);
-                reader.tell("check"); // for the next look
+                reader.tell("check"); // for the next poll
                 let held = said["checked"].as_u64().is_some_and(|keys| keys > KEYS_HELD_MIN);
                 let done = held && said["stale"].as_array().is_some_and(Vec::is_empty);
                 if !done {

@@ -1,4 +1,4 @@
-//! A mesh with a key, and someone on its network without.
+//! An encrypted mesh that shares its network with an attacker without the key.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::Permissions;
@@ -22,20 +22,20 @@ use crate::support::{
     wait_for_agreement, wait_for_convergence,
 };
 
-/// The mesh's key.
+/// The cluster key.
 pub(super) const KEY: [u8; 32] = *b"a key of 32 bytes, for one test.";
-/// Datagrams of a flood, to one peer.
+/// Number of datagrams in the flood at one peer.
 const FLOOD: usize = 300_000;
 
 fn key_file() -> NamedTempFile {
     let mut file = NamedTempFile::new().expect("a temporary file");
-    file.as_file().set_permissions(Permissions::from_mode(0o600)).expect("our own file");
+    file.as_file().set_permissions(Permissions::from_mode(0o600)).expect("set permissions");
     let hex: String = KEY.iter().map(|byte| format!("{byte:02x}")).collect();
-    writeln!(file, "{hex}").expect("room");
+    writeln!(file, "{hex}").expect("write the key file");
     file
 }
 
-/// An agent with a key.
+/// Returns the spec of an agent that has the cluster key.
 fn keyed_agent_on(net: &Net, host: usize, keys: &NamedTempFile) -> AgentSpec {
     let host = &net.hosts()[host];
     let (name, bind) = (format!("host-{}", host.ip), host.addr(PORT));
@@ -43,7 +43,7 @@ fn keyed_agent_on(net: &Net, host: usize, keys: &NamedTempFile) -> AgentSpec {
     spec.with("--bind", bind).with("--key-file", keys.path().display())
 }
 
-/// Agents with a key on all hosts but the last, which is the attacker's.
+/// Starts agents with the key on all hosts but the last, which is the attacker's.
 fn sealed(net: &Net, keys: &NamedTempFile) -> Vec<Agent> {
     let seed = net.hosts()[0].addr(PORT);
     let start = |host| {
@@ -57,10 +57,10 @@ fn sealed(net: &Net, keys: &NamedTempFile) -> Vec<Agent> {
 
 fn dropped(agent: &Agent, reason: DropReason) -> f64 {
     let metric = format!("weft_packets_dropped_total{{reason=\"{reason}\"}}");
-    agent.metric(&metric).expect("the agent answers")
+    agent.metric(&metric).expect("fetch metrics")
 }
 
-/// The packets in what the kernel may have joined: each begins with the same 16 bytes.
+/// Splits coalesced payloads into packets, which all start with the same 16 bytes.
 pub(super) fn packets(payloads: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
     let first = payloads.iter().find(|payload| payload.first() == Some(&0x57)).expect("a packet");
     let begin = first[..16].to_vec();
@@ -77,10 +77,11 @@ pub(super) fn packets(payloads: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
 }
 
 fn attacker(net: &Net) -> &Host {
-    net.hosts().last().expect("there are hosts")
+    net.hosts().last().expect("at least one host")
 }
 
-/// Searches byte by byte, for each key and hash of the workload, and for words of the protocol.
+/// Searches the capture at every offset for the workload's keys and hashes, the cluster key and
+/// protocol strings.
 fn shows_nothing(payloads: &[Vec<u8>], records_each: usize) {
     let cluster = ClusterName::new("weft").expect("a valid name");
     let eights: HashSet<[u8; 8]> = payloads
@@ -88,33 +89,33 @@ fn shows_nothing(payloads: &[Vec<u8>], records_each: usize) {
         .flat_map(|payload| payload.windows(8))
         .map(|window| window.try_into().expect("eight bytes"))
         .collect();
-    assert!(eights.contains(&cluster.tag().0.to_le_bytes()), "what is in clear is found");
+    assert!(eights.contains(&cluster.tag().0.to_le_bytes()), "the search finds the plaintext tag");
     for n in 0..records_each {
         let key = format!("customer-{n}");
         let hash = cluster.key_hasher().hash(key.as_bytes()).0;
         for bytes in [hash.to_le_bytes(), hash.to_be_bytes()] {
-            assert!(!eights.contains(&bytes), "the hash of {key} is in clear");
+            assert!(!eights.contains(&bytes), "the hash of {key} is in plaintext");
         }
     }
     for part in KEY.windows(8) {
-        assert!(!eights.contains(part), "a part of the key is in clear");
+        assert!(!eights.contains(part), "part of the cluster key is in plaintext");
     }
-    // Each key of the workload begins with the first of these.
+    // Every key of the workload starts with the first word.
     for word in ["customer", "host-10", NAMESPACE, "region", "version"] {
         let shown = payloads
             .iter()
             .any(|payload| payload.windows(word.len()).any(|w| w == word.as_bytes()));
-        assert!(!shown, "{word} is in clear");
+        assert!(!shown, "{word} is in plaintext");
     }
 }
 
-/// No process closes two packets with one count: with the key, that is a nonce used twice.
+/// Asserts that no sender encrypted two packets with the same counter, which would reuse a nonce.
 fn never_counts_twice(packets: &BTreeSet<Vec<u8>>) {
     let (mut counts, mut senders) = (BTreeSet::new(), BTreeSet::new());
     let tag = ClusterName::new("weft").expect("a valid name").tag();
     for packet in packets {
-        let (header, _) = Header::decode(packet, VERSION, tag).expect("an agent sent it");
-        assert!(counts.insert((header.sender, header.counter)), "{header:?} on other bytes");
+        let (header, _) = Header::decode(packet, VERSION, tag).expect("a valid header");
+        assert!(counts.insert((header.sender, header.counter)), "counter reused: {header:?}");
         senders.insert(header.sender);
     }
     assert_eq!(senders.len(), 4, "three agents, one of which was restarted");
@@ -129,7 +130,7 @@ fn a_recording_of_a_sealed_mesh_shows_nothing_and_changes_nothing_when_it_is_rep
     let mut agents = sealed(&net, &keys);
     publish_on_all(&agents, "customer", RECORDS_EACH);
     wait_for_convergence(&agents, 3 * RECORDS_EACH as u64, SOON);
-    // A restart, which repairs, and begins to count its packets anew.
+    // A restart triggers repair and resets the agent's packet counter.
     let spec = agents.pop().expect("three agents").kill();
     agents.push(Agent::start(spec));
     wait_for_agreement(&agents);
@@ -154,21 +155,22 @@ fn a_recording_of_a_sealed_mesh_shows_nothing_and_changes_nothing_when_it_is_rep
     let socket = socket_on(attacker(&net));
     for agent in &agents {
         for packet in &packets {
-            socket.send_to(packet, agent.mesh()).expect("the host has a network");
+            socket.send_to(packet, agent.mesh()).expect("send the packet");
         }
     }
-    // Each peer knows its own packets by its number; all others it has heard, or is too late for.
+    // Each peer recognizes its own packets by sender ID. It has already received all others, or
+    // they are too old.
     let expected = counted + packets.len() as f64;
-    wait_until("the recording was refused", SOON, || replayed() >= expected);
-    assert_eq!(state(), before, "nothing has changed");
+    wait_until("the replayed packets are dropped", SOON, || replayed() >= expected);
+    assert_eq!(state(), before, "the replay has no effect");
 
-    // Whoever was not there has heard none of it, and believes none of it.
+    // A new peer has seen none of these packets, and must still reject them.
     let late = agents.len();
     let newcomer = Agent::start(keyed_agent_on(&net, late, &keys));
     for packet in &packets {
-        socket.send_to(packet, newcomer.mesh()).expect("the host has a network");
+        socket.send_to(packet, newcomer.mesh()).expect("send the packet");
     }
-    wait_until("the newcomer has refused them", SOON, || {
+    wait_until("the new peer drops the packets", SOON, || {
         dropped(&newcomer, DropReason::Unproven) > 50.0
     });
     assert_eq!(newcomer.alive(), 1);
@@ -179,14 +181,14 @@ fn a_recording_of_a_sealed_mesh_shows_nothing_and_changes_nothing_when_it_is_rep
 
 #[test]
 fn recordings_that_are_sent_to_a_restarted_agent_do_not_keep_it_out() {
-    // weft-proto's `a_flood_of_recordings_*` test bounds the time to rejoin, in virtual time.
+    // A weft-proto test bounds the time to rejoin under a replay flood, in virtual time.
     let net = Net::new(4);
     let keys = key_file();
     let tap = Tap::start(&net);
     let mut agents = sealed(&net, &keys);
     publish_on_all(&agents, "before", 100);
     wait_for_convergence(&agents, 300, SOON);
-    // One of each member, large enough to be answered with a question who it is.
+    // Pick one packet per member that is large enough to trigger a cookie challenge.
     let tag = ClusterName::new("weft").expect("a valid name").tag();
     let sender = |packet: &[u8]| Header::decode(packet, VERSION, tag).map(|(it, _)| it.sender).ok();
     let large = packets(&tap.stop()).into_iter().filter(|packet| packet.len() > 200);
@@ -194,10 +196,11 @@ fn recordings_that_are_sent_to_a_restarted_agent_do_not_keep_it_out() {
     let recorded: Vec<Vec<u8>> = by_sender.into_values().collect();
 
     let (over, socket) = (AtomicBool::new(false), socket_on(attacker(&net)));
-    socket.connect(agents[2].mesh()).expect("the host has a network");
+    socket.connect(agents[2].mesh()).expect("connect the socket");
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // Far more often than anybody is asked again, and with an end also where the test fails.
+            // Replay far more often than challenges are retried. The deadline ends the thread if
+            // the test fails.
             let until = Instant::now() + 2 * SOON;
             while !over.load(Ordering::Acquire) && Instant::now() < until {
                 volley(&socket, &recorded);
@@ -209,7 +212,7 @@ fn recordings_that_are_sent_to_a_restarted_agent_do_not_keep_it_out() {
         wait_for_agreement(&agents);
         over.store(true, Ordering::Release);
     });
-    assert!(dropped(&agents[2], DropReason::Unproven) > 0.0, "they arrive");
+    assert!(dropped(&agents[2], DropReason::Unproven) > 0.0, "the replayed packets arrived");
 }
 
 #[test]
@@ -241,7 +244,7 @@ fn a_flood_from_someone_without_the_key_costs_no_record_and_no_member() {
                     1 => packet[at] ^= 1 << (next() % 8),
                     _ => packet.iter_mut().for_each(|byte| *byte = next().to_le_bytes()[0]),
                 }
-                // A full send buffer loses some; the rest is flood enough.
+                // A full send buffer drops some packets, but enough get through.
                 let _ = socket.send_to(&packet, victim);
             }
             over.store(true, Ordering::Release);
@@ -256,7 +259,7 @@ fn a_flood_from_someone_without_the_key_costs_no_record_and_no_member() {
         wait_for_convergence(&agents, total, SOON);
     });
     assert!(agents.iter().all(|agent| agent.alive() == agents.len()));
-    assert_eq!(flushes(&agents), flushed, "nothing was given up");
+    assert_eq!(flushes(&agents), flushed, "no cache was flushed");
     for reason in [DropReason::Replayed, DropReason::BadTag, DropReason::NotWeft] {
         assert!(dropped(&agents[1], reason) > 0.0, "{reason}");
     }

@@ -1,11 +1,12 @@
-//! What a flood from someone without the key does to the delay of records: a measurement, not a
-//! test, since it needs a machine that does nothing else.
+//! Benchmark of invalidation latency during a flood from an attacker without the key. Ignored by
+//! default, because it needs an idle machine.
 //!
-//! Three meshes of this process on hosts of their own, an attacker's host, and a sink's. Rounds of
-//! three: no flood, the flood at the sink, the same flood at one peer. The sink does not even read,
-//! so the peer is compared with the cheapest target there is. Run it so:
-//! `cargo test --release --test process -- --ignored --nocapture flood_is_measured`;
-//! `WEFT_FLOOD_ROUNDS` and `WEFT_FLOOD_RATE` say how many rounds, and how many packets a second.
+//! Three in-process meshes, the attacker and a sink each have their own host. A round has three
+//! arms: no flood, a flood at the sink, and the same flood at one peer. The sink never reads its
+//! socket, so the peer is compared with the cheapest possible target.
+//!
+//! Run `cargo test --release --test process -- --ignored --nocapture flood_is_measured`.
+//! `WEFT_FLOOD_ROUNDS` sets the number of rounds, and `WEFT_FLOOD_RATE` the packets per second.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Barrier;
@@ -22,12 +23,13 @@ use crate::netns::tap::{Tap, socket_on, volley};
 use crate::netns::{Net, inside};
 
 const PEERS: usize = 3;
-/// The peer that is flooded; the first one publishes.
+/// The flooded peer. Peer 0 publishes.
 const VICTIM: usize = 1;
-/// Of each arm, which takes five seconds: the p99 stands on 50 records.
+/// Load of each arm. It takes five seconds, and 50 records lie above the p99.
 const LOAD: Load = Load { publishers: 1, rate: 1_000, records: 5_000 };
-/// Packets that the attacker has ready, and how many go out in one call.
+/// Number of packets that the attacker prepares.
 const AMMUNITION: usize = 32_768;
+/// Packets per system call.
 const VOLLEY: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,18 +41,18 @@ enum Arm {
 
 const ARMS: [Arm; 3] = [Arm::Calm, Arm::Sink, Arm::Victim];
 
-/// One arm of one round.
+/// Results of one arm in one round. Latencies are in microseconds.
 struct Figures {
-    /// Of all receivers together, and of the victim alone, in microseconds.
+    /// Over all receivers, like `p99`.
     p50: f64,
     p99: f64,
     victim_p99: f64,
-    /// What the attacker sent a second.
+    /// Packets per second that the attacker sent.
     sent: f64,
 }
 
 #[test]
-#[ignore = "a measurement; see the head of this file"]
+#[ignore = "benchmark; see the module documentation"]
 fn a_flood_is_measured_at_a_peer_and_beside_it() {
     let (rounds, rate) = (setting("WEFT_FLOOD_ROUNDS", 5), setting("WEFT_FLOOD_RATE", 100_000));
     let net = Net::new(PEERS + 2);
@@ -64,7 +66,7 @@ fn a_flood_is_measured_at_a_peer_and_beside_it() {
         let addr = sink.addr(PORT);
         move || UdpSocket::bind(addr)
     });
-    let drain = drain.expect("the port is free there");
+    let drain = drain.expect("bind the sink");
     let attacker = socket_on(&meshes.net.hosts()[attacker]);
     let mut all: Vec<(Arm, Figures)> = Vec::new();
     for round in 0..rounds {
@@ -87,7 +89,7 @@ fn a_flood_is_measured_at_a_peer_and_beside_it() {
                 figures.p50, figures.p99, figures.victim_p99, figures.sent
             );
             all.push((arm, figures));
-            assert!(meshes.are_complete(), "nobody is believed dead");
+            assert!(meshes.are_complete(), "no member is declared down");
         }
     }
     let of = |arm: Arm, value: fn(&Figures) -> f64| {
@@ -106,7 +108,8 @@ fn a_flood_is_measured_at_a_peer_and_beside_it() {
     {
         let ratios = all.chunks(ARMS.len()).map(|round| {
             let of = |arm| round.iter().find(|(of, _)| *of == arm).map(|(_, f)| value(f));
-            of(Arm::Victim).expect("each round has it") / of(Arm::Sink).expect("each round has it")
+            of(Arm::Victim).expect("every round has every arm")
+                / of(Arm::Sink).expect("every round has every arm")
         });
         println!(
             "p99, {what}: {:.2} times that beside it, median of rounds",
@@ -120,14 +123,14 @@ fn a_flood_is_measured_at_a_peer_and_beside_it() {
     );
 }
 
-/// A flood is under way from before the first record until after the last.
+/// Keeps the flood running from before the first record until after the last.
 struct Until {
-    /// Where publisher and attacker meet.
+    /// Passed by the publisher and the attacker once the flood is running.
     begun: Barrier,
     over: AtomicBool,
 }
 
-/// Publishes while `beside` runs in a thread of its own, until all receivers have all.
+/// Publishes while `background` runs on another thread, until every receiver has all records.
 fn measure(meshes: &mut Meshes, beside: impl FnOnce(&Until) -> f64 + Send) -> Figures {
     let until = Until { begun: Barrier::new(2), over: AtomicBool::new(false) };
     std::thread::scope(|scope| {
@@ -135,7 +138,7 @@ fn measure(meshes: &mut Meshes, beside: impl FnOnce(&Until) -> f64 + Send) -> Fi
         until.begun.wait();
         let delays = meshes.publish(LOAD);
         until.over.store(true, Ordering::Release);
-        let sent = flood.join().expect("the attacker does not panic");
+        let sent = flood.join().expect("attacker does not panic");
         Figures {
             p50: quantile(0.5, delays.at.concat()),
             p99: quantile(0.99, delays.at.concat()),
@@ -145,8 +148,8 @@ fn measure(meshes: &mut Meshes, beside: impl FnOnce(&Until) -> f64 + Send) -> Fi
     })
 }
 
-/// What the attacker sends: recordings, recordings with a bit or the counter changed, noise. The
-/// counter stands in the clear, and a packet whose counter is new has to be opened to be refused.
+/// Builds the attacker's packets: replays, replays with a flipped bit or a new counter, and noise.
+/// The counter is plaintext, and a packet with a new counter must be decrypted to be rejected.
 fn ammunition(captured: &[Vec<u8>]) -> Vec<Vec<u8>> {
     const COUNTER: std::ops::Range<usize> = HEADER_BYTES - 8..HEADER_BYTES;
     let mut noise = 1_u64;
@@ -170,7 +173,7 @@ fn ammunition(captured: &[Vec<u8>]) -> Vec<Vec<u8>> {
     (0..AMMUNITION).map(packet).collect()
 }
 
-/// Sends so many packets a second until it is over; how many it were.
+/// Sends `rate` packets per second until stopped, and returns the achieved rate.
 fn flood(
     socket: &UdpSocket,
     to: SocketAddr,
@@ -178,7 +181,7 @@ fn flood(
     ammunition: &[Vec<u8>],
     until: &Until,
 ) -> f64 {
-    socket.connect(to).expect("the host has a network");
+    socket.connect(to).expect("connect the socket");
     let (begin, mut sent) = (Instant::now(), 0_u32);
     let mut begun = false;
     while !until.over.load(Ordering::Acquire) {

@@ -1,4 +1,4 @@
-//! The horizon across a split of the network.
+//! Horizon policies during a network partition.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use crate::agents::Agent;
 use crate::netns::{Cut, Net};
 use crate::support::{SOON, publish_on_all, wait_for_agreement, wait_for_convergence};
 
-/// Younger than this is fresh, on a busy machine too.
+/// Maximum age of a fresh horizon, with slack for a busy machine.
 const FRESH_MS: u64 = 3_000;
-/// Longer than any peer needs to be declared down.
+/// Longer than it takes to declare any peer down.
 const DETECTED: Duration = Duration::from_secs(60);
 
 fn horizon(agent: &Agent) -> serde_json::Value {
@@ -31,10 +31,10 @@ fn in_a_split_the_strict_stands_still_the_available_says_among_whom_and_both_hea
     });
     publish_on_all(&agents, "before", 100);
     wait_for_convergence(&agents, 400, SOON);
-    wait_until("all are fresh", SOON, || agents.iter().all(is_fresh));
+    wait_until("all horizons are fresh", SOON, || agents.iter().all(is_fresh));
 
     net.partition(&[0, 1], &[2, 3], Cut::Both);
-    wait_until("the strict stand still", DETECTED, || {
+    wait_until("strict horizons stall", DETECTED, || {
         [0, 2].iter().all(|&host| {
             let horizon = horizon(&agents[host]);
             horizon["age_ms"].as_u64() > Some(15_000)
@@ -42,7 +42,7 @@ fn in_a_split_the_strict_stands_still_the_available_says_among_whom_and_both_hea
                 && horizon["among_reachable"] == false
         })
     });
-    wait_until("the available are fresh among whom they reach", DETECTED, || {
+    wait_until("available horizons are fresh among reachable peers", DETECTED, || {
         [1, 3].iter().all(|&host| {
             is_fresh(&agents[host]) && horizon(&agents[host])["among_reachable"] == true
         })
@@ -52,7 +52,7 @@ fn in_a_split_the_strict_stands_still_the_available_says_among_whom_and_both_hea
 
     wait_for_convergence(&agents, 800, DETECTED);
     wait_for_agreement(&agents);
-    wait_until("all are fresh, and nobody is left out", DETECTED, || {
+    wait_until("all horizons are fresh and exclude no peer", DETECTED, || {
         agents.iter().all(|agent| is_fresh(agent) && horizon(agent)["among_reachable"] == false)
     });
 }

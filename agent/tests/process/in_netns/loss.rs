@@ -1,11 +1,16 @@
-//! What loss does to the delay of records and to traffic: a measurement, not a test, since it needs
-//! a machine that does nothing else.
+//! Benchmark of invalidation latency and traffic under packet loss. Ignored by default, because it
+//! needs an idle machine.
 //!
-//! Five meshes of this process on hosts of their own; rounds of two: no loss, and a part of the
-//! packets that arrive at each host dropped at random. Run it so:
-//! `cargo test --release --test process -- --ignored --nocapture loss_is_measured`; `WEFT_LOSS` says
-//! how many percent, `WEFT_LOSS_RATE` how many records a second, `WEFT_LOSS_PUBLISHERS` how many of
-//! the five publish them, `WEFT_LOSS_ROUNDS` how many rounds.
+//! Five in-process meshes each have their own host. A round has two arms: no loss, and random loss
+//! of inbound packets at every host.
+//!
+//! Run `cargo test --release --test process -- --ignored --nocapture loss_is_measured`, with these
+//! optional variables:
+//!
+//! - `WEFT_LOSS`: packet loss in percent
+//! - `WEFT_LOSS_RATE`: records per second
+//! - `WEFT_LOSS_PUBLISHERS`: how many of the five peers publish
+//! - `WEFT_LOSS_ROUNDS`: number of rounds
 
 use std::time::{Duration, Instant};
 
@@ -14,18 +19,18 @@ use super::measurement::{Load, Meshes, median, quantile, setting};
 use crate::netns::Net;
 
 const PEERS: usize = 5;
-/// Of each arm: the p99 stands on hundreds of records.
+/// Duration of each arm, long enough that hundreds of records lie above the p99.
 const SECONDS: u32 = 5;
 
 struct Figures {
     p50: f64,
     p99: f64,
-    /// Bytes that all sent, for each record.
+    /// Bytes sent by all peers, per record.
     bytes: f64,
 }
 
 #[test]
-#[ignore = "a measurement; see the head of this file"]
+#[ignore = "benchmark; see the module documentation"]
 fn loss_is_measured_beside_none() {
     let percent = u8::try_from(setting("WEFT_LOSS", 20)).expect("a percentage");
     let rate = setting("WEFT_LOSS_RATE", 10_000);
@@ -33,7 +38,7 @@ fn loss_is_measured_beside_none() {
     let records = (rate * SECONDS) as usize / publishers * publishers;
     let load = Load { publishers, rate, records };
     let mut meshes = Meshes::start(Net::new(PEERS), PEERS, None);
-    // The first record of a joiner waits until all know its stream.
+    // Warm up: a new peer's first record is delayed until all members know its stream.
     meshes.publish(Load { records: publishers * 100, ..load });
     let mut all: Vec<(u8, Figures)> = Vec::new();
     for round in 0..setting("WEFT_LOSS_ROUNDS", 5) {
@@ -47,7 +52,7 @@ fn loss_is_measured_beside_none() {
                 figures.bytes
             );
             all.push((loss, figures));
-            assert!(meshes.are_complete(), "nobody is believed dead");
+            assert!(meshes.are_complete(), "no member is declared down");
         }
     }
     let of = |loss: u8, value: fn(&Figures) -> f64| {
@@ -71,7 +76,7 @@ fn measure(meshes: &mut Meshes, load: Load) -> Figures {
     let before = meshes.bytes_sent();
     let begin = Instant::now();
     let delays = meshes.publish(load);
-    // Traffic is counted over the time of the load, however soon the last record was there.
+    // Count traffic over the full duration, even if the last record arrived earlier.
     let_pass(begin, Duration::from_secs(SECONDS.into()));
     let sent = (meshes.bytes_sent() - before) as f64;
     Figures {

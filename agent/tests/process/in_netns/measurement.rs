@@ -1,8 +1,8 @@
-//! Meshes of this process on hosts of their own, and how long their records take: what the
-//! measurements in network namespaces share, and some tests.
+//! Latency measurement with in-process meshes on separate hosts, shared by the benchmarks and some
+//! tests.
 //!
-//! In: hosts, a pace. Out: for each record, when it was applied at each receiver, on the one clock
-//! that all of them read. It fails when a record is lost, applied twice, or flushed for.
+//! Publishes at a fixed rate and records when each receiver applies each record, on the monotonic
+//! clock that all hosts share. Panics if a record is lost, is applied twice or causes a flush.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,13 +14,12 @@ use super::{PORT, start_on};
 use crate::netns::Net;
 use crate::support::{NAMESPACE, SOON};
 
-/// What was applied is looked at this often: to be woken for each batch would be work that no
-/// mesh has.
+/// Watchers are polled, because a wakeup per batch would add work that a normal mesh does not do.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Batches that may wait to be looked at: a record each, as when paced, seconds of them.
+/// Watcher queue capacity. Paced batches have one record each, so this covers several seconds.
 const WATCH_BATCHES: usize = 1 << 18;
 
-/// Records to publish, so many a second, by the first so many meshes in equal parts.
+/// A workload of `records` at `rate` per second, split evenly over the first `publishers` meshes.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
     pub(super) publishers: usize,
@@ -36,20 +35,20 @@ impl Load {
 
 /// Microseconds from each publish call until the record was applied.
 pub(super) struct Delays {
-    /// At each host, other hosts' records.
+    /// For each host, the latencies of records from other hosts.
     pub(super) at: Vec<Vec<f64>>,
-    /// At the last host that applied it.
+    /// For each record, the latency at the last host to apply it.
     pub(super) everywhere: Vec<f64>,
-    /// When each was applied at each host, on the monotonic clock, in nanoseconds.
+    /// The time at which each host applied each record, in nanoseconds on the monotonic clock.
     pub(super) applied_at: Vec<u64>,
 }
 
-/// Meshes that see each other, one for each of the first hosts of a net.
+/// A cluster of in-process meshes, one on each of the first hosts of a network.
 pub(super) struct Meshes {
-    // Dropped in this order: no mesh outlives its host.
+    // Drop order matters: the meshes must not outlive their hosts.
     pub(super) meshes: Vec<Mesh>,
     watches: Vec<BatchWatch>,
-    /// Records that each has published.
+    /// Number of records that each mesh has published.
     published: Vec<u64>,
     pub(super) net: Net,
 }
@@ -59,7 +58,7 @@ impl Meshes {
         let meshes: Vec<Mesh> = (0..count).map(|n| mesh_on(&net, n, key.cloned())).collect();
         let watches = meshes.iter().map(|mesh| mesh.watch_batches()).collect();
         let all = Self { published: vec![0; count], meshes, watches, net };
-        all.wait("all see each other", Self::are_complete);
+        all.wait("membership converges", Self::are_complete);
         all
     }
 
@@ -67,12 +66,12 @@ impl Meshes {
         wait_until(what, SOON, || done(self));
     }
 
-    /// Whether everyone believes everyone alive.
+    /// Returns whether every mesh sees all members as alive.
     pub(super) fn are_complete(&self) -> bool {
         self.meshes.iter().all(|mesh| alive(mesh) == self.meshes.len())
     }
 
-    /// Bytes that all have sent so far, but for the kernel's headers.
+    /// Returns the total bytes sent so far, excluding IP and UDP headers.
     pub(super) fn bytes_sent(&self) -> u64 {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime");
@@ -83,12 +82,12 @@ impl Meshes {
         self.meshes.iter().map(sent).sum()
     }
 
-    /// Publishes at its pace, and returns when all receivers have all.
+    /// Publishes `load`, and returns once every receiver has applied all of it.
     pub(super) fn publish(&mut self, load: Load) -> Delays {
         self.publish_beside(load, |_, _| ()).0
     }
 
-    /// The same while `beside` does something to the network or looks at the meshes.
+    /// Like [`Meshes::publish`], while `background` injects faults or observes the meshes.
     pub(super) fn publish_beside<T: Send>(
         &mut self,
         load: Load,
@@ -119,21 +118,24 @@ impl Meshes {
                 .iter()
                 .map(|mesh| scope.spawn(|| publish_share(mesh, load)))
                 .collect();
-            let at: Vec<_> = publishers.into_iter().map(|it| it.join().expect("it can")).collect();
-            let applied = receivers.into_iter().map(|it| it.join().expect("nothing is lost"));
+            let at: Vec<_> = publishers
+                .into_iter()
+                .map(|it| it.join().expect("publisher does not panic"))
+                .collect();
+            let applied = receivers.into_iter().map(|it| it.join().expect("no record is lost"));
             let applied = applied.collect::<Vec<_>>();
-            (at, applied, beside.join().expect("what is beside does not panic"))
+            (at, applied, beside.join().expect("background thread does not panic"))
         });
         (delays(&at, &applied), beside)
     }
 }
 
-/// How many members a mesh sees alive.
+/// Returns the number of members that `mesh` sees as alive.
 pub(super) fn alive(mesh: &Mesh) -> usize {
     mesh.members().iter().filter(|member| member.state == MemberState::Alive).count()
 }
 
-/// A mesh of this process on a host, with the first host as its seed.
+/// Starts an in-process mesh on host `n`, with the first host as its seed.
 pub(super) fn mesh_on(net: &Net, n: usize, key: Option<Key>) -> Mesh {
     let builder = Mesh::builder("weft")
         .name(format!("host-{n}"))
@@ -147,9 +149,10 @@ pub(super) fn mesh_on(net: &Net, n: usize, key: Option<Key>) -> Mesh {
     start_on(&net.hosts()[n], builder)
 }
 
-/// When each call was made.
+/// Publishes one publisher's share of `load`, and returns the time of each call.
 fn publish_share(mesh: &Mesh, load: Load) -> Vec<u64> {
-    let every = Duration::from_secs(1) * u32::try_from(load.publishers).expect("few") / load.rate;
+    let every =
+        Duration::from_secs(1) * u32::try_from(load.publishers).expect("fits in u32") / load.rate;
     let begin = Instant::now();
     let publish = |n: u32| {
         std::thread::sleep((every * n).saturating_sub(begin.elapsed()));
@@ -157,10 +160,11 @@ fn publish_share(mesh: &Mesh, load: Load) -> Vec<u64> {
         mesh.invalidate(NAMESPACE, format!("key-{n}")).blocking().expect("the queue is not full");
         at
     };
-    (0..u32::try_from(load.records_each()).expect("few")).map(publish).collect()
+    (0..u32::try_from(load.records_each()).expect("fits in u32")).map(publish).collect()
 }
 
-/// When each record of each publisher was applied; zeros for the own ones.
+/// Returns the time at which each record of each publisher was applied, or zero for the receiver's
+/// own records.
 fn follow(
     watch: &mut BatchWatch,
     own: usize,
@@ -186,7 +190,7 @@ fn follow(
                 continue;
             }
             for n in 0..batch.hashes.len() as u64 {
-                let at = usize::try_from(batch.first_seq + n - first).expect("few");
+                let at = usize::try_from(batch.first_seq + n - first).expect("fits in usize");
                 let time = &mut times[origin][at];
                 assert_eq!(*time, 0, "applied twice");
                 *time = batch.applied_at;
@@ -219,7 +223,7 @@ fn delays(at: &[Vec<u64>], applied: &[Vec<Vec<u64>>]) -> Delays {
     delays
 }
 
-/// The value that this share is below.
+/// Returns the value below which `fraction` of `values` lie.
 pub(super) fn quantile(share: f64, mut of: Vec<f64>) -> f64 {
     of.sort_unstable_by(f64::total_cmp);
     of[((of.len() as f64 * share) as usize).min(of.len() - 1)]
@@ -229,10 +233,7 @@ pub(super) fn median(values: Vec<f64>) -> f64 {
     quantile(0.5, values)
 }
 
-/// A number from the environment.
-///
-/// # Panics
-/// When it is none.
+/// Reads a number from the environment. Panics if the variable is set to anything else.
 pub(super) fn setting(name: &str, default: u32) -> u32 {
     let Ok(text) = std::env::var(name) else { return default };
     text.parse().unwrap_or_else(|error| panic!("{name}={text}: {error}"))

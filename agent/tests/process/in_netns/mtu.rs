@@ -1,4 +1,4 @@
-//! Paths that carry less than an Ethernet frame: from the start, from one moment on, or too little.
+//! Paths with an MTU below Ethernet's: from the start, after a change, or too small for records.
 
 use weft_test_support::wait_until;
 
@@ -7,10 +7,10 @@ use crate::agents::Agent;
 use crate::netns::{Host, Net};
 use crate::support::{SOON, flushes, publish, publish_on_all, wait_for_convergence};
 
-/// More than may be outstanding to a receiver, at 8 bytes and more each.
+/// At 8 bytes or more per record, this exceeds the send window.
 const FLOOD: usize = 100_000;
 
-/// Whether an agent warns of paths to or from a host, in these words.
+/// Returns whether `agent` has a warning that contains `text` and names `host`.
 fn warns(agent: &Agent, words: &str, host: &Host) -> bool {
     let name = format!("host-{}", host.ip);
     let about = |warning: &serde_json::Value| {
@@ -29,10 +29,10 @@ fn everyone_gets_everything_where_interfaces_carry_576_1000_or_1100_bytes() {
         let agents = seeded(&net);
         publish_on_all(&agents, "burst", 3_000);
         wait_for_convergence(&agents, 9_000, SOON);
-        wait_until("it is said", SOON, || {
+        wait_until("the agent warns", SOON, || {
             warns(&agents[0], "packets of 1200 bytes do not reach", &net.hosts()[1])
         });
-        assert!(agents[0].get("/readyz").is_ok(), "it costs more, and works");
+        assert!(agents[0].get("/readyz").is_ok(), "a small MTU does not affect readiness");
     }
 }
 
@@ -44,17 +44,17 @@ fn a_port_that_comes_to_carry_less_and_tells_nobody_holds_up_no_record() {
     let packet_bytes = |agent: &Agent| {
         agent.status().ok().and_then(|status| status["socket"]["packet_bytes"].as_u64())
     };
-    wait_until("full frames were probed", SOON, || {
+    wait_until("probing finds the full MTU", SOON, || {
         agents.iter().all(|agent| packet_bytes(agent) == Some(1_472))
     });
     let flushed = flushes(&agents);
-    // Somewhat less, then the least that IPv4 asks of every path.
+    // First slightly below Ethernet's, then the minimum that IPv4 requires.
     for (bytes, records) in [(1_400, 15_000), (576, 30_000)] {
         net.set_port_mtu(1, bytes);
         publish_on_all(&agents, &format!("burst-{bytes}"), 5_000);
         wait_for_convergence(&agents, records, SOON);
     }
-    assert_eq!(flushes(&agents), flushed, "nothing was given up");
+    assert_eq!(flushes(&agents), flushed, "no cache was flushed");
 }
 
 #[test]
@@ -63,18 +63,18 @@ fn two_hosts_that_can_not_send_each_other_records_are_told_and_hold_up_no_writer
     net.hosts().iter().for_each(Host::forbid_splitting);
     let agents = seeded(&net);
     net.hosts().iter().for_each(|host| host.drop_longer_than(400));
-    // Each answers all the time: it is not declared down, and confirms nothing.
+    // Probes still get through, so the receiver stays alive but confirms nothing.
     publish(&agents[0], "flood", FLOOD);
-    wait_until("both say so", SOON, || {
+    wait_until("both agents warn", SOON, || {
         warns(&agents[0], "do not reach", &net.hosts()[1])
             && warns(&agents[1], "do not arrive", &net.hosts()[0])
     });
-    wait_until("who lacks them is not ready", SOON, || {
+    wait_until("the receiver is not ready", SOON, || {
         agents[1]
             .get("/readyz")
             .is_err_and(|error| error.to_string().contains("cannot reach this peer"))
     });
     net.hosts().iter().for_each(Host::drop_none);
     wait_for_convergence(&agents, FLOOD as u64, SOON);
-    wait_until("all is well", SOON, || agents[1].get("/readyz").is_ok());
+    wait_until("the receiver is ready again", SOON, || agents[1].get("/readyz").is_ok());
 }

@@ -1,10 +1,12 @@
-//! How soon a split is made up for: a measurement, not a test, since it needs a machine that does
-//! nothing else.
+//! Benchmark of the time to recover from a partition. Ignored by default, because it needs an idle
+//! machine.
 //!
-//! Five meshes of this process on hosts of their own, cut into two and three. On both sides records
-//! are published until the cut ends. Run it so:
-//! `cargo test --release --test process -- --ignored --nocapture split_is_measured`;
-//! `WEFT_SPLIT_SECONDS` says how long it lasts, `WEFT_SPLIT_RATE` how many records a second.
+//! Five in-process meshes on separate hosts are partitioned into groups of two and three. Both
+//! sides publish until the partition heals.
+//!
+//! Run `cargo test --release --test process -- --ignored --nocapture partition_recovery`.
+//! `WEFT_SPLIT_SECONDS` sets the duration of the partition, and `WEFT_SPLIT_RATE` the records per
+//! second.
 
 use std::time::{Duration, Instant};
 
@@ -14,15 +16,15 @@ use super::measurement::{Load, Meshes, alive, setting};
 use crate::netns::{Cut, Net};
 
 const PEERS: usize = 5;
-/// Publishers: two on one side, one on the other.
+/// Two on one side of the partition, and one on the other.
 const PUBLISHERS: usize = 3;
-/// From the last publish call to the end of the cut.
+/// Time from the last publish call until the partition heals.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often members are looked at.
+/// Polling interval for membership.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 #[test]
-#[ignore = "a measurement; see the head of this file"]
+#[ignore = "benchmark; see the module documentation"]
 fn a_split_is_measured_from_its_end_until_everything_is_everywhere() {
     let seconds = setting("WEFT_SPLIT_SECONDS", 60);
     let rate = setting("WEFT_SPLIT_RATE", 3_000);
@@ -40,7 +42,7 @@ fn a_split_is_measured_from_its_end_until_everything_is_everywhere() {
             (Duration::from_secs(seconds.into()) + PAUSE).saturating_sub(begin.elapsed()),
         );
         let apart: Vec<usize> = meshes.iter().map(alive).collect();
-        assert_eq!(apart, [2, 2, 3, 3, 3], "each side is on its own");
+        assert_eq!(apart, [2, 2, 3, 3, 3], "each side has declared the other down");
         net.heal();
         let healed_at = monotonic_nanos();
         let healed = Instant::now();

@@ -1,4 +1,5 @@
-//! Regions behind routers of their own, 40 ms apart on a way that loses packets. Gateways are agents; applications run in this process.
+//! Regions connected by a lossy WAN with 40 ms latency. Gateways are agents, and applications run
+//! in this process.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -20,12 +21,12 @@ use crate::support::{SOON, WEFT};
 const NAMES: [&str; 4] = ["eu", "us", "ap", "sa"];
 const EU: usize = 0;
 const US: usize = 1;
-/// That each application changes in one round.
+/// Number of keys that each application changes per round.
 const KEYS: usize = 50;
-/// For so long a new gateway may be younger than the cursors of other regions.
+/// How long a new gateway may still count as younger than the cursors of other regions.
 const YOUNG: Duration = Duration::from_secs(12);
 
-/// A peer that is no gateway.
+/// A peer that is not a gateway.
 struct Application {
     mesh: Mesh,
     users: Cache<()>,
@@ -33,19 +34,19 @@ struct Application {
 }
 
 struct World {
-    /// By region. They are on its first hosts, and its applications on the next ones.
+    /// Indexed by region. Gateways run on a region's first hosts, and applications on the rest.
     gateways: Vec<Vec<Agent>>,
     applications: Vec<Application>,
-    /// How many keys were changed.
+    /// Number of keys changed so far.
     changed: usize,
     link_key: NamedTempFile,
     wan: Wan,
 }
 
-/// What a gateway says of its links.
+/// Returns the links in a gateway's status, waiting until it reports any.
 fn links(gateway: &Agent) -> Vec<Value> {
     let mut links = Vec::new();
-    wait_until("it has started", SOON, || {
+    wait_until("the gateway reports its links", SOON, || {
         links = gateway
             .status()
             .ok()
@@ -61,26 +62,30 @@ fn imports(gateway: &Agent) -> bool {
 }
 
 impl World {
-    /// Regions with so many applications each, and room for as many gateways.
+    /// Creates regions with `each` applications and as many hosts for gateways.
     fn new(regions: usize, each: usize) -> Self {
         let link_key = NamedTempFile::new().expect("a file");
-        let key = std::process::Command::new(WEFT).args(["keys", "new"]).output().expect("it runs");
-        std::fs::write(&link_key, key.stdout).expect("there is room");
+        let key = std::process::Command::new(WEFT)
+            .args(["keys", "new"])
+            .output()
+            .expect("generate a key");
+        std::fs::write(&link_key, key.stdout).expect("write the key file");
         let wan = Wan::new(regions, 2 * each, each);
         let gateways = (0..regions).map(|_| Vec::new()).collect();
         let mut world = Self { gateways, applications: Vec::new(), changed: 0, link_key, wan };
         for region in 0..regions {
             for host in each..2 * each {
                 let mesh = world.join(region, host, PORT);
-                let users = mesh.cache("users").expect("a free name");
-                let carts = block_on(mesh.replicated("carts", Raw).open()).expect("a free name");
+                let users = mesh.cache("users").expect("open the cache");
+                let carts =
+                    block_on(mesh.replicated("carts", Raw).open()).expect("open the replica");
                 world.applications.push(Application { mesh, users, carts });
             }
         }
         world
     }
 
-    /// Two regions of two gateways and two applications. Both sides dial.
+    /// Creates two regions with two gateways and two applications each. Both sides dial.
     fn of_two() -> Self {
         let mut world = Self::new(2, 2);
         for (region, other) in [(EU, US), (US, EU)] {
@@ -91,7 +96,7 @@ impl World {
         world
     }
 
-    /// The first application of a region.
+    /// Returns the address of a region's first application.
     fn seed(&self, region: usize) -> String {
         let hosts = self.wan.nets[region].hosts();
         hosts[hosts.len() / 2].addr(PORT).to_string()
@@ -120,49 +125,53 @@ impl World {
             .on(host)
     }
 
-    /// Waits until what is dropped at the first contact is dropped, and stores a value that nobody changes.
+    /// Waits out the flush that follows first contact, then caches a key that never changes, to
+    /// detect later flushes.
     fn settle(&mut self) {
         let is_connected = |gateway| links(gateway).iter().all(|link| link["connections"] != 0);
-        wait_until("all are connected", SOON, || self.gateways.iter().flatten().all(is_connected));
+        wait_until("all links are connected", SOON, || {
+            self.gateways.iter().flatten().all(is_connected)
+        });
         let_pass(Instant::now(), YOUNG);
         self.change();
-        self.agree("all is well");
+        self.agree("startup");
         self.fill("kept");
     }
 
     fn fill(&self, key: &str) {
         for one in &self.applications {
-            // A record on its way may stop a fill.
-            wait_until("it is stored", SOON, || one.users.reserve(key).fill(()));
+            // An in-flight invalidation can reject a fill.
+            wait_until("the fill succeeds", SOON, || one.users.reserve(key).fill(()));
         }
     }
 
-    /// Each application changes keys of which all have copies, and writes values. Returns the keys.
+    /// Has each application invalidate keys that all have cached, and write replicated values.
+    /// Returns the keys.
     fn change(&mut self) -> Range<usize> {
         let keys = self.changed..self.changed + KEYS * self.applications.len();
         keys.clone().for_each(|key| self.fill(&key.to_string()));
         for (key, writer) in keys.clone().zip(self.applications.iter().cycle()) {
             let key = key.to_string();
             block_on(writer.users.invalidate(&key)).expect("published");
-            block_on(writer.carts.set(&key, &key).into_future()).expect("there is room");
+            block_on(writer.carts.set(&key, &key).into_future()).expect("set the value");
         }
         for (number, writer) in self.applications.iter().enumerate() {
             let own = format!("{number} {}", keys.start);
-            block_on(writer.carts.set("shared", &own).into_future()).expect("there is room");
+            block_on(writer.carts.set("shared", &own).into_future()).expect("set the value");
         }
         self.changed = keys.end;
         keys
     }
 
-    /// Waits until no old copy is left, and all hold the same values.
+    /// Waits until all changed keys are invalidated and all replicas agree.
     fn agree(&self, after: &str) {
         let value = |one: &Application, key: &str| one.carts.get(key).ok().flatten();
         let keys = || (0..self.changed).map(|key| key.to_string());
         for one in &self.applications {
-            wait_until(&format!("{after}: old copies are dropped"), SOON, || {
+            wait_until(&format!("{after}: changed keys are invalidated"), SOON, || {
                 keys().all(|key| one.users.get(key).is_none())
             });
-            wait_until(&format!("{after}: values have come"), SOON, || {
+            wait_until(&format!("{after}: replicas agree"), SOON, || {
                 keys().all(|key| value(one, &key) == Some(key))
                     && value(one, "shared") == value(&self.applications[0], "shared")
             });
@@ -179,7 +188,7 @@ impl World {
 
     fn wait_for_cut(&self) {
         let is_cut = |gateway| links(gateway).iter().all(|link| link["connections"] == 0);
-        wait_until("no link is left", SOON, || self.gateways.iter().flatten().all(is_cut));
+        wait_until("all links are down", SOON, || self.gateways.iter().flatten().all(is_cut));
     }
 
     fn cut(&self) {
@@ -190,15 +199,15 @@ impl World {
 
     fn importer(&self, region: usize) -> usize {
         let mut found = None;
-        wait_until("one imports", SOON, || {
+        wait_until("a gateway imports", SOON, || {
             found = self.gateways[region].iter().position(imports);
             found.is_some()
         });
-        found.expect("it was found")
+        found.expect("an importer")
     }
 
     fn count(&self, metric: &str) -> f64 {
-        self.gateways.iter().flatten().map(|one| one.metric(metric).expect("it answers")).sum()
+        self.gateways.iter().flatten().map(|one| one.metric(metric).expect("fetch metrics")).sum()
     }
 }
 
@@ -238,15 +247,15 @@ fn a_region_that_was_split_with_a_gateway_in_each_half_loses_nothing() {
     world.wan.nets.iter().for_each(|net| net.drop_random(10));
     world.wan.nets[EU].partition(&[0, 2], &[1, 3], Cut::Both);
     world.change();
-    wait_until("each half imports for itself", SOON, || {
+    wait_until("each side elects an importer", SOON, || {
         world.gateways[EU].iter().all(|gateway| gateway.alive() == 2 && imports(gateway))
     });
     let of_us = world.change().last().expect("some keys").to_string();
-    wait_until("both hear of the other region", SOON, || {
+    wait_until("both sides receive remote invalidations", SOON, || {
         world.applications.iter().all(|one| one.users.get(&of_us).is_none())
     });
     world.wan.nets[EU].heal();
-    world.agree("the halves have met");
+    world.agree("the partition healed");
 }
 
 #[test]
@@ -259,7 +268,7 @@ fn what_was_written_while_the_link_was_cut_and_all_gateways_were_dead_is_made_up
     let start = |region: Vec<AgentSpec>| region.into_iter().map(Agent::start).collect();
     world.gateways = killed.into_iter().map(start).collect();
     world.wan.heal();
-    world.agree("all gateways are new");
+    world.agree("all gateways restarted");
 }
 
 #[test]
@@ -270,27 +279,34 @@ fn a_cut_that_outlasts_the_logs_is_made_up_for_and_whoever_waits_is_told_the_tru
     let cleared = world.count("weft_gateway_cleared_total");
     let keys = world.change();
     let writer = &world.applications[0];
-    // Nothing makes it shorter.
+    // Incompressible data.
     let mut noise = (0..).flat_map(|number| mix(number).to_le_bytes());
     for _ in 0..LOG_BYTES_DEFAULT * 5 / 4 / TEXT_BYTES {
         let text: Vec<u8> = noise.by_ref().take(TEXT_BYTES).collect();
         block_on(writer.mesh.invalidate_prefix("local", text)).expect("published");
     }
-    block_on(writer.mesh.acked_by_all().into_future()).expect("the gateways have all");
+    block_on(writer.mesh.acked_by_all().into_future()).expect("the gateways acknowledge");
     world.wan.heal();
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
         .expect("a runtime")
         .block_on(async {
-            writer.mesh.regions().await.expect("held").wait(Stage::Applied).await.expect("in time");
+            writer
+                .mesh
+                .regions()
+                .await
+                .expect("region list")
+                .wait(Stage::Applied)
+                .await
+                .expect("applied");
         });
     assert!(world.applications.iter().all(|one| one.users.get(keys.start.to_string()).is_none()));
     assert!(world.count("weft_gateway_cleared_total") > cleared);
-    world.agree("the logs have lost something");
+    world.agree("the logs overflowed");
 }
 
-/// Starts an agent whose calendar is wrong by so many hours.
+/// Starts an agent whose wall clock is off by `hours`.
 fn start_with_calendar(spec: AgentSpec, hours: i8) -> Agent {
     let variables = [
         ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
@@ -298,8 +314,9 @@ fn start_with_calendar(spec: AgentSpec, hours: i8) -> Agent {
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
     ];
     let agent = Agent::start(spec.env(variables.map(|(name, to)| (name.into(), to.into()))));
-    let boot = agent.status().expect("it answers")["boot"].as_f64().expect("microseconds") / 1e6;
-    let now = std::time::UNIX_EPOCH.elapsed().expect("it is later").as_secs_f64();
+    let boot =
+        agent.status().expect("fetch the status")["boot"].as_f64().expect("microseconds") / 1e6;
+    let now = std::time::UNIX_EPOCH.elapsed().expect("after the epoch").as_secs_f64();
     let is_wrong = ((boot - now) / 3_600.0 - f64::from(hours)).abs() < 0.5;
     assert!(is_wrong, "missing: apt-get install -y faketime");
     agent
@@ -307,7 +324,8 @@ fn start_with_calendar(spec: AgentSpec, hours: i8) -> Agent {
 
 #[test]
 fn a_gateway_whose_calendar_is_behind_passes_over_no_process_that_came_and_went() {
-    /// Until a process that has left is forgotten, and that is longer ago than calendars may differ anyway.
+    /// Long enough for a departed process to be forgotten, plus the clock skew that is tolerated
+    /// anyway.
     const FORGOTTEN: Duration = Duration::from_secs(25);
     let mut world = World::new(2, 2);
     let ahead = start_with_calendar(world.gateway(EU, 0, &[US]), 1);
@@ -320,15 +338,16 @@ fn a_gateway_whose_calendar_is_behind_passes_over_no_process_that_came_and_went(
     world.cut();
     world.fill("ann");
     let job = world.join(EU, 3, PORT + 10);
-    wait_until("it has joined", SOON, || job.status().members_alive == 5);
-    block_on(job.cache::<()>("users").expect("a free name").invalidate("ann")).expect("published");
+    wait_until("the job joins", SOON, || job.status().members_alive == 5);
+    block_on(job.cache::<()>("users").expect("open the cache").invalidate("ann"))
+        .expect("published");
     block_on(job.leave());
     let_pass(Instant::now(), FORGOTTEN);
     world.gateways[EU].remove(0).kill();
     world.change();
     world.wan.heal();
-    world.agree_without_flush("another calendar");
-    wait_until("what the job has changed is dropped", SOON, || {
+    world.agree_without_flush("failover to a skewed clock");
+    wait_until("the job's invalidation is applied", SOON, || {
         world.applications.iter().all(|one| one.users.get("ann").is_none())
     });
 }
@@ -342,17 +361,17 @@ fn in_a_ring_of_four_nothing_circles_and_records_go_round_a_region_that_is_gone(
     }
     world.settle();
     let before = world.count("weft_gateway_exported_total");
-    // An invalidation and a value for each key, and the value that all write.
-    let records = u32::try_from(2 * world.change().len() + 4).expect("some hundred");
-    world.agree_without_flush("the ring is whole");
+    // One invalidation and one value per key, plus each application's write to the shared key.
+    let records = u32::try_from(2 * world.change().len() + 4).expect("fits in u32");
+    world.agree_without_flush("the ring is intact");
     let crossings = (world.count("weft_gateway_exported_total") - before) / f64::from(records);
-    assert!(crossings < 4.0, "each is needed in three regions, and crossed {crossings} times");
+    assert!(crossings < 4.0, "three regions need each record, but it crossed {crossings} links");
 
-    // Of its two ways to `sa`, `us` takes the first by name.
+    // `us` has two routes to `sa`, and picks the first by name.
     let ap = 2;
     world.applications.remove(ap);
     world.change();
     world.gateways[ap].remove(0).kill();
     world.change();
-    world.agree_without_flush("the way has changed");
+    world.agree_without_flush("the route changed");
 }

@@ -81,6 +81,6 @@ fn tutorial_commands_print_what_it_shows() {
     }
     assert_eq!((servers.len(), commands), (4, TUTORIAL.matches("\n$ ").count()));
     for server in &mut servers {
-        server.kill().and_then(|()| server.wait()).expect("our own child");
+        server.kill().and_then(|()| server.wait()).expect("stop the server");
     }
 }

@@ -1,4 +1,4 @@
-//! Writes whose callers wait until other peers have applied them.
+//! Writes that wait for acknowledgements from other peers.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use weft::{AckError, Mesh};
 use super::{all_see_each_other, peer, start};
 use crate::support::SOON;
 
-/// Three meshes that see each other: `a` in zone `x`, the others in `y`.
+/// Starts a cluster of three meshes: `a` in zone `x`, and the others in zone `y`.
 async fn three() -> Vec<Mesh> {
     let first = start(peer("acks", "a").zone("x")).await;
     let seed = first.status().addr.to_string();
@@ -26,7 +26,7 @@ async fn whoever_waits_for_acknowledgements_learns_who_has_applied_the_write() {
     for round in 0..100 {
         caches.iter().for_each(|cache| assert!(cache.reserve("ann").fill(round)));
         let acks = caches[0].invalidate("ann").acked(2).timeout(SOON).await.unwrap();
-        // No waiting for it: that is what was promised.
+        // No polling: the acknowledgements guarantee that every peer has applied it.
         assert!(caches.iter().all(|cache| cache.get("ann").is_none()), "round {round}");
         let mut by: Vec<_> = acks.by.iter().map(|ack| (&*ack.peer, &*ack.zone)).collect();
         by.sort_unstable();
@@ -63,7 +63,7 @@ async fn who_has_not_acknowledged_in_time_is_named_and_nothing_is_undone() {
     let meshes = three().await;
     let users = meshes[0].cache::<u32>("users").unwrap();
     assert!(users.reserve("ann").fill(1));
-    // It ends without a word, and counts as live for some seconds.
+    // The peer crashes without leaving, so it counts as live for a few more seconds.
     meshes[2].fail().await;
     let waited = users.invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;
     let Err(AckError::Unconfirmed { acks, missing }) = &waited else { panic!("{waited:?}") };

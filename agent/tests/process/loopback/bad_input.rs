@@ -1,4 +1,4 @@
-//! Datagrams from strangers: each is counted by the reason it was refused for, and changes nothing.
+//! Malformed and foreign datagrams are dropped, counted by reason and have no effect.
 
 use std::net::{SocketAddr, UdpSocket};
 
@@ -14,10 +14,10 @@ use crate::support::{
     SOON, complete_vector, loopback_mesh, names_in_state, publish, wait_for_convergence, weft,
 };
 
-/// Datagrams of each kind.
+/// Number of datagrams sent for each case.
 const EACH: usize = 50;
 
-/// A header of the cluster that agents join by default.
+/// Returns a valid header for the agents' default cluster.
 fn header() -> Header {
     Header {
         version: VERSION,
@@ -30,7 +30,7 @@ fn header() -> Header {
     }
 }
 
-/// A datagram that ends with `body`, with the check of a packet that nobody damaged.
+/// Builds an unencrypted packet with a valid checksum.
 fn sealed(header: &Header, body: &[u8]) -> Vec<u8> {
     let mut packet = Vec::new();
     header.encode(&mut packet);
@@ -39,7 +39,7 @@ fn sealed(header: &Header, body: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// One datagram for each reason that a stranger can give.
+/// Returns datagrams that cover each drop reason an outsider can trigger.
 fn refusals() -> Vec<(DropReason, Vec<u8>)> {
     let good = sealed(&header(), &[0; 16]);
     let mut damaged = good.clone();
@@ -48,7 +48,7 @@ fn refusals() -> Vec<(DropReason, Vec<u8>)> {
     let older = Header { version: 1, readable_by: 1, ..header() };
     let keyed = Header { key_id: 7, ..header() };
     let foreign = Header { cluster: ClusterTag(header().cluster.0 ^ 1), ..header() };
-    // A section that is said to be longer than the packet.
+    // A section whose declared length exceeds the packet.
     let broken = [&[0; 16][..], &[0xff; 8]].concat();
     let oversized = [&good[..], &vec![0; PACKET_BYTES_MAX]].concat();
     vec![
@@ -68,12 +68,12 @@ fn refusals() -> Vec<(DropReason, Vec<u8>)> {
 
 fn dropped(agent: &Agent, reason: DropReason) -> f64 {
     let metric = format!("weft_packets_dropped_total{{reason=\"{reason}\"}}");
-    agent.metric(&metric).expect("the agent answers")
+    agent.metric(&metric).expect("fetch metrics")
 }
 
 fn send(to: SocketAddr, datagram: &[u8]) {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    socket.send_to(datagram, to).expect("loopback takes it");
+    socket.send_to(datagram, to).expect("send the datagram");
 }
 
 #[test]
@@ -103,13 +103,13 @@ fn datagrams_that_make_no_sense_are_counted_by_reason_and_change_nothing() {
 
 #[test]
 fn real_packets_with_any_byte_damaged_change_nothing() {
-    // A socket in the place of a seed gets real packets: the agent asks it who is there.
+    // Pose as a seed to obtain a real packet, the agent's hello request.
     let seed = UdpSocket::bind("127.0.0.1:0").unwrap();
     seed.set_read_timeout(Some(SOON)).unwrap();
     let spec = crate::support::loopback_agent("a").with("--seed", seed.local_addr().unwrap());
     let agent = Agent::start(spec);
     let mut buffer = [0; PACKET_BYTES_MAX];
-    let (length, _) = seed.recv_from(&mut buffer).expect("the agent looks for its seed");
+    let (length, _) = seed.recv_from(&mut buffer).expect("the agent contacts its seed");
     let packet = &buffer[..length];
 
     let reasons = || DropReason::ALL.into_iter().map(|reason| dropped(&agent, reason)).sum::<f64>();
@@ -122,7 +122,7 @@ fn real_packets_with_any_byte_damaged_change_nothing() {
         send(agent.mesh(), &packet[..at]);
         sent += 2.0;
     }
-    wait_until("every one is refused", SOON, || reasons() >= before + sent);
+    wait_until("all packets are dropped", SOON, || reasons() >= before + sent);
     assert_eq!(agent.alive(), 1);
     assert!(complete_vector(&agent).is_some_and(|vector| vector.is_empty()));
 }

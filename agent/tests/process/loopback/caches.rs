@@ -1,4 +1,4 @@
-//! What a process holds: memory that returns with the last handle, and a mesh without a network.
+//! Cache lifetime and memory use, and meshes without peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,26 +26,26 @@ async fn the_last_handle_of_a_namespace_takes_its_memory_along() {
     assert!(has_stats(&mesh, "pages"));
 
     drop(cache);
-    assert_eq!(again.get("key").as_deref(), Some("page"), "one handle keeps it");
+    assert_eq!(again.get("key").as_deref(), Some("page"), "the other handle keeps the cache alive");
     drop(again);
-    // Whoever looks after the caches may hold it for one moment more.
+    // The maintenance thread may briefly keep a reference.
     let gone = async {
         while Arc::strong_count(&value) > 1 {
             mesh.refresh().await;
         }
     };
-    timeout(Duration::from_secs(20), gone).await.expect("the cache's copy is gone");
+    timeout(Duration::from_secs(20), gone).await.expect("the cached value is dropped");
     mesh.refresh().await;
     assert!(!has_stats(&mesh, "pages"));
 
-    // The name is free for values of another type, and nothing of before is in it.
+    // The namespace can be reopened with another value type, and starts empty.
     let other = mesh.cache::<u32>("pages").unwrap();
     assert!(other.is_empty());
 }
 
-/// Memory of this process that is in use, in KiB.
+/// Returns this process's resident set size, in KiB.
 fn resident() -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").expect("it is Linux");
+    let status = std::fs::read_to_string("/proc/self/status").expect("procfs is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a field");
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }
@@ -55,7 +55,7 @@ async fn ten_thousand_caches_cost_what_they_hold() {
     const CACHES: usize = 10_000;
     let mesh = Mesh::standalone("many").start().await.unwrap();
     let before = resident();
-    let cache = |number| mesh.cache::<u64>(&format!("cache-{number}")).expect("there is room");
+    let cache = |number| mesh.cache::<u64>(&format!("cache-{number}")).expect("open the cache");
     let caches: Vec<_> = (0..CACHES).map(cache).collect();
     let empty = resident() - before;
     assert!(empty < CACHES * 64, "{} KiB for an empty cache", empty / CACHES);
@@ -69,7 +69,7 @@ async fn ten_thousand_caches_cost_what_they_hold() {
 #[tokio::test]
 async fn a_million_tags_and_ten_thousand_prefixes_that_nobody_has_leave_everything() {
     const ENTRIES: u32 = 10_000;
-    /// As long as so many may be.
+    /// The longest prefix length that fits at this count.
     const PREFIX_BYTES: usize = 300;
     let mesh = Mesh::standalone("tags").start().await.unwrap();
     let pages = mesh.cache::<u32>("pages").unwrap();
@@ -94,7 +94,7 @@ async fn a_million_tags_and_ten_thousand_prefixes_that_nobody_has_leave_everythi
 async fn a_peer_whose_only_seed_is_itself_is_the_first_one() {
     let addr = ports::reserve();
     let mesh = start(Mesh::builder("itself").name("one").bind(addr).seed(addr.to_string())).await;
-    assert!(timeout(Duration::from_secs(30), mesh.ready()).await.expect("after ten seconds"));
+    assert!(timeout(Duration::from_secs(30), mesh.ready()).await.expect("ready after about 10 s"));
     assert_eq!(mesh.status().warnings, [""; 0]);
 }
 
@@ -116,14 +116,14 @@ async fn a_standalone_mesh_caches_and_sends_nothing() {
     let Traffic { received, sent, .. } = metrics.packets;
     assert_eq!((received, sent, metrics.socket_calls.sent), (0, 0, 0));
     assert_eq!(mesh.members().len(), 0);
-    assert_eq!(mesh.watch(WatchFilter::all()).await.next().await, None, "nothing is ever applied");
+    assert_eq!(mesh.watch(WatchFilter::all()).await.next().await, None, "watchers get no events");
 }
 
 #[tokio::test]
 async fn a_whole_cache_is_dropped_from_the_command_line() {
     let agent = Agent::start(loopback_agent("agent"));
     let mesh = start(peer("weft", "library").seed(agent.mesh().to_string())).await;
-    shows(&mesh, "they see each other", |status| status.members_alive == 2).await;
+    shows(&mesh, "membership converges", |status| status.members_alive == 2).await;
     let [users, pages, default] =
         ["users", "pages", "default"].map(|name| mesh.cache::<u8>(name).unwrap());
     assert!(users.reserve("1").fill(1) && users.reserve("2").fill(2) && pages.reserve("1").fill(3));
@@ -131,9 +131,10 @@ async fn a_whole_cache_is_dropped_from_the_command_line() {
     let at = agent.http().to_string();
     let done = weft(&["invalidate", "-n", "users", "--all", "--agent", &at]);
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    eventually("it is empty", || users.get("1").is_none() && users.get("2").is_none()).await;
-    assert_eq!(pages.get("1"), Some(3), "the other one is not");
+    eventually("the namespace is cleared", || users.get("1").is_none() && users.get("2").is_none())
+        .await;
+    assert_eq!(pages.get("1"), Some(3), "other namespaces are untouched");
     let all = weft(&["invalidate", "--all", "--agent", &at]);
     assert!(all.status.success(), "{}", String::from_utf8_lossy(&all.stderr));
-    eventually("so is the one that is meant without a name", || default.get("1").is_none()).await;
+    eventually("the default namespace is cleared", || default.get("1").is_none()).await;
 }

@@ -28,9 +28,9 @@ fn pipe(agent: &Agent, args: &[&str], input: &[u8]) -> (Output, bool) {
     let mut command = Command::new(WEFT);
     command.env_clear().args(args).args(["--agent", &agent.http().to_string()]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the binary runs");
+    let mut child = command.spawn().expect("run the binary");
     let written = child.stdin.take().expect("piped").write_all(input).is_ok();
-    (child.wait_with_output().expect("our own child"), written)
+    (child.wait_with_output().expect("reap the client"), written)
 }
 
 fn invalidate_list(agent: &Agent, flags: &[&str], input: &[u8]) -> Output {
@@ -158,7 +158,7 @@ fn invalidate_warns_about_likely_mistakes_on_stderr() {
     said(&ask(&agent, &["dump", "-n", "carts", "--prefix", "a*"]), 0, &["\"a*\""]);
 }
 
-/// Waits until `other` knows that `peer` replicates `carts`, and checks what it tells the user.
+/// Waits until `other` knows that `peer` replicates `carts`, and checks the resulting hints.
 fn points_to_replica(other: &Agent, peer: &str) {
     let invalidate = || ask(other, &["invalidate", "-n", "carts", "ann"]);
     wait_until("the metadata arrives", SOON, || !invalidate().stderr.is_empty());
@@ -318,7 +318,7 @@ fn watch_warns_that_key_filters_pass_hashed_records() {
     }
 }
 
-/// Runs a client against a mock agent that answers one request. Returns the request body.
+/// Runs a client against a mock agent that serves one request. Returns the request body.
 fn mock(status: u16, response: &Value, client: impl FnOnce(&str)) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let (addr, response) = (listener.local_addr().expect("bound"), response.to_string());

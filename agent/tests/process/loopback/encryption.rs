@@ -1,4 +1,4 @@
-//! Keys on real processes: who stays outside, and how keys change under load.
+//! Cluster keys: rejection of outsiders, rotation under load and secrecy in logs.
 
 use std::fs::Permissions;
 use std::io::Read as _;
@@ -31,11 +31,11 @@ fn keyed_mesh(names: &[&str], keys: &Path) -> Vec<Agent> {
     agents
 }
 
-/// `weft keys ...` to an agent; what it printed, or the error it ended with.
+/// Runs `weft keys ARGS…` against `agent`. Returns stdout on success, and stderr on failure.
 fn keys(agent: &Agent, args: &[&str]) -> Result<String, String> {
     let url = format!("http://{}", agent.http());
     let output = weft(&[&["keys"], args, &["--agent", &url]].concat());
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("valid UTF-8");
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
@@ -44,7 +44,7 @@ fn keys_change_under_load_and_nothing_is_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let (old_file, old) = new_key_file(&dir, "old");
     let (new_file, new) = new_key_file(&dir, "new");
-    let new_file = new_file.to_str().expect("text");
+    let new_file = new_file.to_str().expect("valid UTF-8");
     let agents = keyed_mesh(&["a", "b", "c"], &old_file);
     let flushed = flushes(&agents);
     let (done, published) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -60,7 +60,7 @@ fn keys_change_under_load_and_nothing_is_lost() {
         let rotated = std::panic::catch_unwind(|| {
             assert!(keys(&agents[0], &["add", new_file]).unwrap().contains(&new));
             assert!(keys(&agents[1], &["add", new_file]).unwrap().contains(&new));
-            let refused = keys(&agents[0], &["use", &new]).expect_err("c does not have it");
+            let refused = keys(&agents[0], &["use", &new]).expect_err("c lacks the key");
             assert!(refused.contains("missing: c"), "{refused}");
             keys(&agents[2], &["add", new_file]).unwrap();
             for agent in &agents {
@@ -75,7 +75,7 @@ fn keys_change_under_load_and_nothing_is_lost() {
         rotated.unwrap();
     });
     wait_for_convergence(&agents, published.into_inner(), SOON);
-    assert_eq!(flushes(&agents), flushed, "nothing was given up");
+    assert_eq!(flushes(&agents), flushed, "no cache was flushed");
     for agent in &agents {
         let metric = format!("weft_packets_dropped_total{{reason=\"{}\"}}", DropReason::UnknownKey);
         assert_eq!(agent.metric(&metric).unwrap(), 0.0);
@@ -95,18 +95,18 @@ fn an_agent_with_another_key_is_counted_and_stays_outside() {
     let stranger = Agent::start(spec.with("--seed", agents[0].mesh()));
     let clear = Agent::start(loopback_agent("d").with("--seed", agents[0].mesh()));
     let metric = format!("weft_packets_dropped_total{{reason=\"{}\"}}", DropReason::UnknownKey);
-    wait_until("both are refused", SOON, || agents[0].metric(&metric).unwrap() >= 4.0);
+    wait_until("their packets are dropped", SOON, || agents[0].metric(&metric).unwrap() >= 4.0);
     assert_eq!([&agents[0], &stranger, &clear].map(Agent::alive), [2, 1, 1]);
-    // Both sides are told, in the status and in the log.
+    // Both sides warn, in the status and in the log.
     let warned = |agent: &Agent, words: &str| {
-        let status = agent.status().expect("it answers");
+        let status = agent.status().expect("fetch the status");
         let warnings = status["warnings"].as_array().expect("a list").clone();
         let has = |warning: &serde_json::Value| warning.as_str().unwrap().contains(words);
         warnings.iter().any(has) && agent.log().contains("WARN")
     };
-    wait_until("a is told", SOON, || warned(&agents[0], "does not accept"));
+    wait_until("the member warns", SOON, || warned(&agents[0], "does not accept"));
     for agent in [&stranger, &clear] {
-        wait_until("nobody answers", SOON, || warned(agent, "no seed answers"));
+        wait_until("the outsider warns", SOON, || warned(agent, "no seed answers"));
     }
 }
 
@@ -114,33 +114,33 @@ fn an_agent_with_another_key_is_counted_and_stays_outside() {
 fn a_key_file_that_others_can_read_is_refused_and_never_shown() {
     let dir = tempfile::tempdir().expect("a directory");
     let (key, _) = new_key_file(&dir, "key");
-    let secret = std::fs::read_to_string(&key).expect("our own file");
-    std::fs::set_permissions(&key, Permissions::from_mode(0o644)).expect("our own file");
+    let secret = std::fs::read_to_string(&key).expect("read the key");
+    std::fs::set_permissions(&key, Permissions::from_mode(0o644)).expect("set permissions");
     let path = key.display().to_string();
     let output = weft(&["agent", "--key-file", &path, "--bind", "127.0.0.1:0", "--http", "off"]);
-    let said = String::from_utf8(output.stderr).expect("text");
+    let said = String::from_utf8(output.stderr).expect("valid UTF-8");
     assert_eq!(output.status.code(), Some(78), "{said}");
     assert!(said.contains(&path) && said.contains("chmod 600"), "{said}");
     assert!(!said.contains(secret.trim()));
 }
 
-/// What the process that runs this command says until it is told to leave; `meanwhile` gets its
-/// admin address once it answers there.
+/// Runs an agent and returns its whole log. Calls `action` with the admin URL once the agent
+/// responds, then terminates it.
 fn everything_said(spec: &AgentSpec, meanwhile: impl FnOnce(&str)) -> String {
     let http = ports::reserve().to_string();
-    let mut child = spec.clone().with("--http", &http).command().spawn().expect("it runs");
-    let mut stderr = child.stderr.take().expect("it is piped");
+    let mut child = spec.clone().with("--http", &http).command().spawn().expect("spawn");
+    let mut stderr = child.stderr.take().expect("stderr is piped");
     let reader = std::thread::spawn(move || {
         let mut said = String::new();
         stderr.read_to_string(&mut said).map(|_| said)
     });
     let url = format!("http://{http}");
     let answers = || weft(&["keys", "list", "--agent", &url]).status.success();
-    wait_until("the agent answers", SOON, answers);
+    wait_until("the agent responds", SOON, answers);
     meanwhile(&url);
     signal(&child, libc::SIGTERM);
-    assert!(child.wait().expect("our own child").success());
-    reader.join().expect("no panic").expect("text")
+    assert!(child.wait().expect("reap the agent").success());
+    reader.join().expect("no panic").expect("valid UTF-8")
 }
 
 #[test]
@@ -148,16 +148,16 @@ fn a_key_is_never_logged_at_any_level() {
     let dir = tempfile::tempdir().expect("a directory");
     let (old_file, old) = new_key_file(&dir, "old");
     let (new_file, new) = new_key_file(&dir, "new");
-    let secret = |path: &Path| std::fs::read_to_string(path).expect("our own file");
+    let secret = |path: &Path| std::fs::read_to_string(path).expect("read the key");
     let (old_key, new_key) = (secret(&old_file), secret(&new_file));
     let spec = loopback_agent("a").with("--key-file", old_file.display()).with("--log", "trace");
     let said = everything_said(&spec, |url| {
-        let new_file = new_file.to_str().expect("text");
-        // Refused: the key is cut, or stands where an id belongs.
+        let new_file = new_file.to_str().expect("valid UTF-8");
+        // Exercise the error paths: a truncated key, and a key passed in place of an ID.
         let cut = dir.path().join("cut");
-        std::fs::write(&cut, &new_key[..40]).expect("room");
-        std::fs::set_permissions(&cut, Permissions::from_mode(0o600)).expect("our own file");
-        let refused = weft(&["keys", "add", cut.to_str().expect("text"), "--agent", url]);
+        std::fs::write(&cut, &new_key[..40]).expect("write the file");
+        std::fs::set_permissions(&cut, Permissions::from_mode(0o600)).expect("set permissions");
+        let refused = weft(&["keys", "add", cut.to_str().expect("valid UTF-8"), "--agent", url]);
         assert!(!refused.status.success());
         assert!(!String::from_utf8_lossy(&refused.stderr).contains(&new_key[..16]));
         assert!(!weft(&["keys", "use", new_key.trim(), "--agent", url]).status.success());
@@ -181,7 +181,7 @@ fn a_mesh_in_the_clear_warns_at_its_start_and_in_its_status() {
     let mut status = String::new();
     let said = everything_said(&spec, |url| {
         let told = weft(&["status", "--agent", url]);
-        status = String::from_utf8(told.stdout).expect("text");
+        status = String::from_utf8(told.stdout).expect("valid UTF-8");
     });
     assert!(
         said.contains("WARN") && said.contains("neither encrypted nor authenticated"),

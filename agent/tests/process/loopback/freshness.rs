@@ -1,4 +1,4 @@
-//! How fresh caches provably are: tokens, reads with a bound, a stopped reader, `weft forget`.
+//! Freshness guarantees: consistency tokens, bounded staleness, paused readers and `weft forget`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -11,7 +11,7 @@ use super::{all_see_each_other, applies, eventually, peer, start};
 use crate::agents::{Agent, POLL, signal};
 use crate::support::{SOON, WEFT, loopback_agent, wait_for_agreement};
 
-/// Longer than a fresh horizon is old, on a busy machine too.
+/// Staleness bound. It exceeds the age of a healthy horizon, even on a busy machine.
 const BOUND: Duration = Duration::from_secs(5);
 
 fn age(mesh: &Mesh) -> Duration {
@@ -27,17 +27,17 @@ async fn what_a_token_was_given_for_is_seen_by_whoever_shows_it() {
     all_see_each_other(&meshes).await;
     let [written, read] = [&meshes[0], &meshes[1]].map(|mesh| mesh.cache::<u32>("users").unwrap());
     for n in 0..500_u32 {
-        // The reader has the old value, whatever became of the records before.
+        // Make sure that the reader has the old value, regardless of earlier records.
         assert!(read.reserve("key").fill(n));
         written.begin_write("key").await.unwrap().insert(n + 1);
         let token = meshes[0].token().await.unwrap();
         let token: ConsistencyToken = token.to_string().parse().unwrap();
         let seen = read.get_at_least("key", &token, PATIENCE).await.unwrap();
-        assert_eq!(seen, None, "{n}: the value from before the write is gone");
+        assert_eq!(seen, None, "{n}: the old value is invalidated");
         let own = written.get_at_least("key", &token, Duration::ZERO).await;
         assert!(own == Ok(Some(n + 1)) || own == Err(Behind));
     }
-    // And one from a peer that nobody here knows.
+    // A token from an unknown origin cannot be satisfied.
     let foreign: ConsistencyToken = format!("w1-{:016x}{:016x}{:016x}", 7, 7, 7).parse().unwrap();
     let behind = read.get_at_least("key", &foreign, Duration::from_millis(30)).await;
     assert_eq!(behind, Err(Behind));
@@ -49,48 +49,48 @@ async fn a_bounded_read_is_served_while_the_mesh_is_fresh_however_old_the_value_
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("bound", "second").seed(seed)).await];
     all_see_each_other(&meshes).await;
-    eventually("both are fresh", || meshes.iter().all(|mesh| age(mesh) < BOUND)).await;
+    eventually("both horizons are fresh", || meshes.iter().all(|mesh| age(mesh) < BOUND)).await;
     let bounded = meshes[1].cache_builder::<u32>("users").max_staleness(BOUND).build().unwrap();
     let filled = Instant::now();
     assert!(bounded.reserve("key").fill(1));
     while filled.elapsed() < BOUND + BOUND / 2 {
         tokio::time::sleep(POLL).await;
     }
-    eventually("it is served", || bounded.get("key") == Some(1)).await;
+    eventually("the entry is served", || bounded.get("key") == Some(1)).await;
     meshes[0].invalidate("users", "key").await.unwrap();
     applies(&meshes[1], "first", 1).await;
-    assert_eq!(bounded.get("key"), None, "and then dropped");
+    assert_eq!(bounded.get("key"), None, "the entry is invalidated");
 }
 
-/// A process with a cache, which answers a line of input with what it reads.
+/// A child process with a cache. It prints one response for each line on its stdin.
 pub(super) struct Reader {
     pub(super) child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-/// Where such a process finds a peer.
+/// Environment variable that passes the seed address to a child process.
 pub(super) const SEED: &str = "WEFT_TEST_READER_SEED";
-/// An answer's line begins so.
+/// Prefix that distinguishes a response from the test harness's output.
 pub(super) const MARK: &str = "READER ";
 
 impl Reader {
-    /// Runs a test of this binary that is ignored otherwise.
+    /// Runs an ignored test of this binary as a child process.
     pub(super) fn spawn(test: &str, seed: &str) -> Self {
-        let mut child = Command::new(std::env::current_exe().expect("this test has a path"))
+        let mut child = Command::new(std::env::current_exe().expect("path of the test binary"))
             .args(["--exact", "--ignored", "--nocapture", test])
             .env(SEED, seed)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("this test can be started");
-        let input = child.stdin.take().expect("it is piped");
-        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+            .expect("spawn the child");
+        let input = child.stdin.take().expect("stdin is piped");
+        let output = BufReader::new(child.stdout.take().expect("stdout is piped"));
         Self { child, input, output }
     }
 
     fn ask(&mut self) {
-        writeln!(self.input, "read").expect("the reader lives");
+        writeln!(self.input, "read").expect("write to the reader");
     }
 
     fn answer(&mut self) -> String {
@@ -98,8 +98,8 @@ impl Reader {
         loop {
             line.clear();
             assert!(
-                self.output.read_line(&mut line).expect("it writes text") > 0,
-                "the reader has ended"
+                self.output.read_line(&mut line).expect("read a line") > 0,
+                "the reader exited"
             );
             if let Some((_, answer)) = line.split_once(MARK) {
                 return answer.trim().to_owned();
@@ -120,14 +120,14 @@ impl Drop for Reader {
     }
 }
 
-/// The process that [`Reader`] starts; by itself it does nothing.
+/// Entry point of the [`Reader`] process. Does nothing when run directly.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by another test, as a process of its own"]
+#[ignore = "run as a child process by another test"]
 async fn a_reader() {
     let Ok(seed) = std::env::var(SEED) else { return };
     let mesh = start(peer("weft", "reader").seed(seed)).await;
     let cache = mesh.cache_builder::<u32>("users").max_staleness(BOUND).build().unwrap();
-    eventually("it is fresh", || age(&mesh) < BOUND).await;
+    eventually("the horizon is fresh", || age(&mesh) < BOUND).await;
     assert!(cache.reserve("key").fill(1));
     for line in std::io::stdin().lock().lines() {
         line.unwrap();
@@ -135,9 +135,10 @@ async fn a_reader() {
     }
 }
 
-/// Whether each thread of a process has: on a busy machine some run on for a moment.
+/// Returns whether all threads of a process have stopped. On a busy machine, some run briefly after
+/// SIGSTOP.
 pub(super) fn has_stopped(pid: u32) -> bool {
-    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process lives");
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process exists");
     tasks.flatten().all(|task| {
         let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
         stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))
@@ -147,15 +148,16 @@ pub(super) fn has_stopped(pid: u32) -> bool {
 #[test]
 fn the_first_read_of_a_process_that_was_stopped_refuses_what_is_too_old() {
     let agent = Agent::start(loopback_agent("other"));
-    let mut reader = Reader::spawn("loopback::freshness::a_reader", &agent.mesh().to_string());
+    let mut reader =
+        Reader::spawn("loopback::freshness::reader_process", &agent.mesh().to_string());
     let filled = {
         assert_eq!(reader.read(), "hit");
         Instant::now()
     };
-    wait_until("the fill alone no longer vouches for it", SOON, || filled.elapsed() > BOUND);
-    wait_until("the horizon does", SOON, || reader.read() == "hit");
+    wait_until("the fill is older than the bound", SOON, || filled.elapsed() > BOUND);
+    wait_until("the horizon keeps the entry fresh", SOON, || reader.read() == "hit");
 
-    // Both stop, so that nothing new can be proven before the first read.
+    // Pause both, so that the horizon cannot advance before the first read.
     agent.pause();
     signal(&reader.child, libc::SIGSTOP);
     wait_until("both have stopped", SOON, || {
@@ -163,12 +165,12 @@ fn the_first_read_of_a_process_that_was_stopped_refuses_what_is_too_old() {
     });
     let stopped = Instant::now();
     reader.ask();
-    wait_until("it was stopped for longer than the bound", SOON, || stopped.elapsed() > BOUND);
+    wait_until("the pause exceeds the bound", SOON, || stopped.elapsed() > BOUND);
     signal(&reader.child, libc::SIGCONT);
     assert_eq!(reader.answer(), "miss");
 
     agent.resume();
-    wait_until("what was never invalidated is served again", SOON, || reader.read() == "hit");
+    wait_until("the entry is served again", SOON, || reader.read() == "hit");
 }
 
 #[test]
@@ -187,7 +189,7 @@ fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
         let age = agent.status().ok().and_then(|status| status["horizon"]["age_ms"].as_u64());
         age.is_some_and(|age| age < 3_000)
     };
-    wait_until("all are fresh", SOON, || agents.iter().all(is_fresh));
+    wait_until("all horizons are fresh", SOON, || agents.iter().all(is_fresh));
     let forget = |agent: &Agent, peer: &str| {
         let at = agent.http().to_string();
         let run = Command::new(WEFT).args(["forget", peer, "--agent", &at]).output().unwrap();
@@ -197,7 +199,7 @@ fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
     assert_eq!(forget(&agents[0], "b"), said(1, "nothing forgotten: b is alive"));
     assert_eq!(forget(&agents[0], "d"), said(1, "nothing forgotten: d is not a known peer"));
     drop(agents.pop().unwrap().kill());
-    wait_until("the others wait for it", SOON, || {
+    wait_until("the killed peer holds back the horizons", SOON, || {
         agents.iter().all(|agent| {
             let horizon =
                 agent.status().map(|status| status["horizon"].clone()).unwrap_or_default();
@@ -209,5 +211,5 @@ fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
     assert_eq!(forget(&agents[0], "c"), said(0, "1 stream forgotten"));
     let again = said(0, "nothing to forget: c has left or was already forgotten");
     assert_eq!(forget(&agents[0], "c"), again);
-    wait_until("it was forgotten everywhere", SOON, || agents.iter().all(is_fresh));
+    wait_until("all horizons are fresh again", SOON, || agents.iter().all(is_fresh));
 }

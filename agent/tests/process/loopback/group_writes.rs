@@ -1,4 +1,4 @@
-//! Groups over two meshes: what one peer writes as one, nobody on the other finds in part.
+//! Atomicity of group writes: another peer never observes a partly invalidated group.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32};
@@ -7,7 +7,7 @@ use weft::{Cache, Reservation, Written};
 
 use super::{all_see_each_other, eventually, peer, start};
 
-/// As many as there can be: so a group takes long enough to be met halfway, if it could.
+/// The largest possible group, so that a non-atomic apply would be slow enough to observe.
 const KEYS: u32 = 256;
 const WRITES: u32 = 200;
 
@@ -15,7 +15,7 @@ fn keys() -> impl Iterator<Item = [u8; 4]> {
     (0..KEYS).map(u32::to_le_bytes)
 }
 
-/// Looks all keys up without a pause, and loads them when they are gone.
+/// Reads all keys in a tight loop, and reloads them when they are invalidated.
 fn read(cache: &Cache<u32>, source: &AtomicU32, loads: &AtomicU32, end: &AtomicBool) {
     while !end.load(SeqCst) {
         let found = cache.get_many(keys());
@@ -49,14 +49,14 @@ async fn another_peer_drops_the_keys_of_a_group_as_one() {
     let (source, loads, end) = &*shared;
     // Fills are per key, not atomic. Each write therefore waits until the reader has filled all
     // keys, or the reader could see its own partial fill.
-    eventually("the other peer has loaded them", || loads.load(SeqCst) > 0).await;
+    eventually("the reader fills the keys", || loads.load(SeqCst) > 0).await;
     for _ in 0..WRITES {
         let before = loads.load(SeqCst);
         let write = writer.begin_write_all(keys()).await.unwrap();
         let value = source.fetch_add(1, SeqCst) + 1;
         assert_eq!(write.insert(keys().map(|_| Some(value))), Written::Stored);
         assert!(writer.get_many(keys()).iter().all(|held| *held == Some(value)));
-        eventually("the other peer has loaded them again", || {
+        eventually("the reader refills the keys", || {
             loads.load(SeqCst) > before || reading.is_finished()
         })
         .await;

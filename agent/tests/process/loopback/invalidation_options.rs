@@ -1,4 +1,4 @@
-//! What an invalidation can say besides what goes: who drops it, how softly, and before what.
+//! Invalidation options: targets, soft invalidation, priority and acknowledgement queries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use weft::{AckError, Cache, Loaded, Mesh, Priority, PublishError, Stale};
 use super::{all_see_each_other, peer, start};
 use crate::support::SOON;
 
-/// `a` in zone `x`, `b` and `c` in `y`, each with its cache.
+/// Starts three meshes with a cache each: `a` in zone `x`, and `b` and `c` in zone `y`.
 async fn three(cluster: &str) -> (Vec<Mesh>, Vec<Cache<u32>>) {
     let first = start(peer(cluster, "a").zone("x")).await;
     let seed = first.status().addr.to_string();
@@ -37,7 +37,7 @@ async fn only_the_peers_and_zones_that_are_named_drop_a_value() {
     fill();
     let acks = caches[0].invalidate("ann").only_peers(["b"]).acked_by_all().timeout(SOON).await;
     assert_eq!(acks.unwrap().by.iter().map(|ack| &*ack.peer).collect::<Vec<_>>(), ["b"]);
-    // Whoever has a later record has this one too.
+    // Barrier: a peer that has applied a later record has also processed this one.
     meshes[0].acked(2).timeout(SOON).await.unwrap();
     assert_eq!(held(&caches), [false, false, true]);
 
@@ -62,7 +62,7 @@ async fn only_the_peers_and_zones_that_are_named_drop_a_value() {
     assert_eq!(
         (held(&caches), heads()),
         (vec![true; 3], before),
-        "what is refused changes nothing"
+        "rejected invalidations have no effect"
     );
 }
 
@@ -90,7 +90,7 @@ async fn while_one_caller_loads_what_was_invalidated_softly_the_others_have_the_
             1 => users.invalidate_all().soft().acked(2).timeout(SOON).await.unwrap(),
             _ => users.invalidate_pattern("a?n").soft().acked(2).timeout(SOON).await.unwrap(),
         };
-        assert_eq!(held(&caches), [false; 3], "it is out of date for all who do not ask");
+        assert_eq!(held(&caches), [false; 3], "a plain get does not return stale values");
         for cache in &caches {
             let (begun, end) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
             let first = tokio::spawn(load(cache, old + 1, &begun, &end));
@@ -103,7 +103,7 @@ async fn while_one_caller_loads_what_was_invalidated_softly_the_others_have_the_
             assert_eq!(cache.get("ann"), Some(old + 1));
         }
     }
-    // Hard is hard: now everybody has to load.
+    // After a hard invalidation, every caller waits for the load.
     caches[0].invalidate("ann").acked(2).timeout(SOON).await.unwrap();
     let (begun, end) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let first = tokio::spawn(load(&caches[1], 7, &begun, &end));

@@ -1,4 +1,4 @@
-//! Leases between meshes: granted by one, used by another, ended by a third or by nobody.
+//! Cache leases across peers: grant, use, revocation and expiry.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use weft::{Cache, EntryOptions, Mesh};
 use super::eventually;
 use super::write_ordering::mesh_of;
 
-/// Fills a key so that it hangs on the lease; whether the peer knows that.
+/// Fills a key attached to `lease`. Returns `false` if the peer does not know the lease.
 fn hang(cache: &Cache<u32>, lease: &str) -> bool {
     cache.reserve("42").fill_with_options(1, &EntryOptions::new().lease(lease))
 }
@@ -18,24 +18,24 @@ async fn what_hangs_on_a_lease_goes_when_any_peer_ends_it_or_its_keeper_is_gone(
     let open = |mesh: &Mesh| mesh.cache::<u32>("sessions").unwrap();
     let caches: Vec<Cache<u32>> = meshes.iter().map(open).collect();
 
-    // Nobody would wait for its end.
+    // Long enough that only the revocation can end it.
     caches[0].lease("login").grant(Duration::from_secs(3_600)).await.unwrap();
     assert!(hang(&caches[0], "login"));
-    eventually("b knows it too", || hang(&caches[1], "login")).await;
+    eventually("b learns of the lease", || hang(&caches[1], "login")).await;
     meshes[2].lease("sessions", "login").revoke().await.unwrap();
-    eventually("both have dropped it", || {
+    eventually("both peers remove the entry", || {
         caches[..2].iter().all(|cache| cache.get("42").is_none())
     })
     .await;
 
     let again = caches[0].lease("again");
-    eventually("b knows it before it is over", || {
-        again.grant(Duration::from_secs(2)).try_now().expect("there is room");
+    eventually("b learns of the lease before it expires", || {
+        again.grant(Duration::from_secs(2)).try_now().expect("queue has capacity");
         hang(&caches[1], "again")
     })
     .await;
     assert!(meshes[0].leave().await.confirmed);
-    eventually("it has gone with its keeper", || caches[1].get("42").is_none()).await;
+    eventually("the entry expires with the lease", || caches[1].get("42").is_none()).await;
     let silence = caches[1].lease("again").keep_alive().await;
-    assert_eq!(silence, Err(weft::PublishError::NoLease), "nobody has ended it");
+    assert_eq!(silence, Err(weft::PublishError::NoLease), "the lease has expired");
 }

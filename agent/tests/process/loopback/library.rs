@@ -6,10 +6,10 @@ use weft::{BindError, Cache, Mesh, Multicast, PublishError, Raw, StartError, Ver
 
 use super::{all_see_each_other, applies, eventually, peer, shows, start};
 
-/// A port for a group that nobody else here uses: free at this moment, on every address.
+/// Returns a multicast group on a port that is currently free on all addresses.
 fn multicast() -> Multicast {
     let socket = UdpSocket::bind("0.0.0.0:0").expect("a free port");
-    let port = socket.local_addr().expect("it is bound").port();
+    let port = socket.local_addr().expect("socket is bound").port();
     Multicast { group: SocketAddr::from(([239, 255, 87, 77], port)), interfaces: Vec::new() }
 }
 
@@ -34,17 +34,19 @@ async fn an_invalidation_removes_the_copies_of_all_five_meshes_of_a_process() {
         assert!(cache.reserve("fresh").fill(2));
     }
     caches[3].invalidate("stale").await.unwrap();
-    assert_eq!(caches[3].get("stale"), None, "gone here at once");
-    eventually("the copy is gone everywhere", || caches.iter().all(|c| c.get("stale").is_none()))
+    assert_eq!(caches[3].get("stale"), None, "removed locally at once");
+    eventually("all peers remove the key", || caches.iter().all(|c| c.get("stale").is_none()))
         .await;
     for cache in &caches {
         assert_eq!(cache.get("fresh"), Some(2), "other keys stay");
     }
 
-    // A write is an invalidation elsewhere, and keeps its own value.
+    // A write stores its value locally and invalidates the key on other peers.
     assert_eq!(caches[0].begin_write("fresh").await.unwrap().insert(3), Written::Stored);
-    eventually("old values are gone", || caches[1..].iter().all(|c| c.get("fresh").is_none()))
-        .await;
+    eventually("other peers remove the old value", || {
+        caches[1..].iter().all(|c| c.get("fresh").is_none())
+    })
+    .await;
     assert_eq!(caches[0].get("fresh"), Some(3));
 }
 
@@ -65,12 +67,12 @@ async fn a_written_value_is_on_the_peers_that_had_an_older_one() {
     for version in 2..100 {
         let write = caches[0].begin_write("apple").await.unwrap();
         assert_eq!(write.insert(Versioned::new(version, 100 + version)), Written::Stored);
-        // Nobody loads anything: what the reader has came with the record.
+        // There is no loader, so the reader's value must have come with the record.
         let is_there = || caches[1].get("apple") == Some(Versioned::new(version, 100 + version));
-        eventually("the new value is there", is_there).await;
+        eventually("the reader has the new value", is_there).await;
     }
     applies(&meshes[2], "writer", 98).await;
-    assert_eq!(caches[2].get("apple"), None, "nobody ever asked for it there");
+    assert_eq!(caches[2].get("apple"), None, "a peer without the key does not store it");
 }
 
 #[tokio::test]
@@ -98,9 +100,9 @@ async fn two_clusters_on_one_multicast_group_find_their_own_without_seeds_and_st
     let blue = clusters[1][0].cache::<u32>("users").unwrap();
     assert!(red.reserve("key").fill(1) && blue.reserve("key").fill(1));
     clusters[0][1].invalidate("users", "key").await.unwrap();
-    eventually("the own cluster applies it", || red.get("key").is_none()).await;
+    eventually("the same cluster applies it", || red.get("key").is_none()).await;
     clusters[1][1].invalidate("users", "other").await.unwrap();
-    // Whatever came with or before this record has been handled now.
+    // Barrier: everything that arrived with or before this record has now been handled.
     applies(&clusters[1][0], "blue-1", 1).await;
     assert_eq!(blue.get("key"), Some(1), "the other cluster does not apply it");
     for (meshes, prefix) in clusters.iter().zip(["red-", "blue-"]) {
@@ -128,7 +130,7 @@ async fn a_mesh_with_plain_system_calls_works_with_one_that_batches_them() {
     let metrics = meshes[1].metrics();
     assert!(
         metrics.socket_calls.received >= metrics.packets.received,
-        "one a datagram: {metrics:?}"
+        "one call per datagram: {metrics:?}"
     );
 }
 
@@ -151,7 +153,7 @@ async fn a_full_queue_refuses_what_will_not_wait_and_loses_nothing_that_it_took(
                 taken += 1;
             }
             Err(PublishError::Backpressure) => {
-                assert_eq!(kept.get(key), Some(1), "a refused invalidation has no effect");
+                assert_eq!(kept.get(key), Some(1), "a rejected invalidation has no effect");
                 refused += 1;
             }
             Err(error) => panic!("{error}"),
@@ -160,10 +162,10 @@ async fn a_full_queue_refuses_what_will_not_wait_and_loses_nothing_that_it_took(
             break;
         }
     }
-    // Whether the loop above fills the queue depends on scheduling. These never fit.
+    // Whether the loop above fills the queue depends on scheduling, but 17 keys never fit.
     let too_many = kept.invalidate_keys((0..17_u8).map(|key| [key])).try_now();
     assert_eq!(too_many, Err(PublishError::Backpressure));
-    // The form that waits gets through.
+    // The awaiting form succeeds once the queue has capacity.
     meshes[0].invalidate("users", "last").await.unwrap();
     taken += 1;
     applies(&meshes[1], "publisher", taken).await;
@@ -184,7 +186,8 @@ async fn a_start_that_fails_says_by_its_type_why() {
 async fn a_live_member_is_among_the_streams_before_it_has_issued_anything() {
     let seed = start(peer("streams", "seed")).await;
     let other = start(peer("streams", "other").seed(seed.status().addr.to_string())).await;
-    let streams = shows(&other, "they meet", |status| status.members_alive == 2).await.streams;
+    let streams =
+        shows(&other, "membership converges", |status| status.members_alive == 2).await.streams;
     let mut live: Vec<_> =
         streams.iter().filter(|each| each.alive).map(|each| &each.peer).collect();
     live.sort();

@@ -1,4 +1,4 @@
-//! A program whose `tracing` subscriber misbehaves: the mesh goes on.
+//! A mesh keeps running when the application's `tracing` subscriber panics or blocks.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -10,9 +10,9 @@ use weft::Mesh;
 
 use super::{all_see_each_other, applies, eventually, peer, shows, start};
 
-/// Whether it blocks for ever; else it panics.
+/// Whether the subscriber blocks forever instead of panicking.
 static BLOCKS: AtomicBool = AtomicBool::new(false);
-/// Events that it does so at.
+/// Number of events on which the subscriber has blocked.
 static BLOCKED: AtomicUsize = AtomicUsize::new(0);
 
 struct Rude;
@@ -38,7 +38,7 @@ impl Subscriber for Rude {
                 thread::park();
             }
         }
-        std::panic::resume_unwind(Box::new("as a subscriber may"));
+        std::panic::resume_unwind(Box::new("injected subscriber panic"));
     }
 }
 
@@ -47,33 +47,34 @@ fn panicked(mesh: &Mesh) -> u64 {
     lost.iter().filter(|(reason, _)| *reason == "panicked").map(|(_, count)| count).sum()
 }
 
-/// Adds a peer, which is an event at each, and has an invalidation arrive everywhere.
+/// Adds a peer, which makes every member log an event, and checks that an invalidation reaches all
+/// of them.
 async fn grows(meshes: &mut Vec<Mesh>) {
     let seed = meshes[0].status().addr.to_string();
     let name = format!("peer-{}", meshes.len());
     meshes.push(start(peer("rude", &name).seed(seed)).await);
     all_see_each_other(meshes).await;
-    let (first, others) = meshes.split_first().expect("there is one");
-    first.invalidate("users", "ann").await.expect("it runs");
+    let (first, others) = meshes.split_first().expect("at least one mesh");
+    first.invalidate("users", "ann").await.expect("mesh is running");
     for other in others {
-        // One for each peer that was added.
+        // One record per added peer.
         applies(other, "peer-0", others.len() as u64).await;
     }
     let up = first.status().uptime_ms;
-    shows(first, "its status is fresh", |status| status.uptime_ms > up).await;
+    shows(first, "the status is refreshed", |status| status.uptime_ms > up).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mesh_goes_on_whatever_the_programs_subscriber_does() {
-    subscriber::set_global_default(Rude).expect("this process has no other");
+    subscriber::set_global_default(Rude).expect("no subscriber is set yet");
     let mut meshes = vec![start(peer("rude", "peer-0")).await];
     grows(&mut meshes).await;
-    eventually("it has panicked", || panicked(&meshes[0]) > 0).await;
+    eventually("the subscriber panics", || panicked(&meshes[0]) > 0).await;
 
     BLOCKS.store(true, Relaxed);
     grows(&mut meshes).await;
-    eventually("it has blocked", || BLOCKED.load(Relaxed) == 1).await;
+    eventually("the subscriber blocks", || BLOCKED.load(Relaxed) == 1).await;
     grows(&mut meshes).await;
     assert!(meshes[0].leave().await.confirmed);
-    assert_eq!(BLOCKED.load(Relaxed), 1, "no other thread is held up");
+    assert_eq!(BLOCKED.load(Relaxed), 1, "only one thread is blocked");
 }

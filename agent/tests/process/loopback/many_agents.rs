@@ -1,4 +1,4 @@
-//! Many processes on one host.
+//! Scale test with many agents on one host.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use crate::support::{
 };
 
 const PROCESSES: usize = 50;
-/// How many publish while the others find each other.
+/// Number of agents that publish while membership is still converging.
 const PUBLISHERS: usize = 3;
-/// Fifty processes on a few cores take their time over anything.
+/// Generous, because fifty processes share a few cores.
 const DEADLINE: Duration = Duration::from_secs(100);
 const RECORDS_EACH: usize = 100;
 
@@ -34,14 +34,14 @@ fn fifty_processes_on_one_host_agree_and_converge_under_load() {
             });
         }
         let all = std::panic::catch_unwind(|| {
-            wait_until("all fifty agree on who is there", DEADLINE, || agree(&agents));
+            wait_until("membership converges", DEADLINE, || agree(&agents));
         });
         agreed.store(true, Ordering::Release);
-        all.expect("they agree");
+        all.expect("membership converges");
     });
     let flushed = flushes(&agents);
     publish_on_all(&agents, "together", RECORDS_EACH);
     let records = published.into_inner() + (PROCESSES * RECORDS_EACH) as u64;
     wait_for_convergence(&agents, records, DEADLINE);
-    assert_eq!(flushes(&agents), flushed, "nothing was given up");
+    assert_eq!(flushes(&agents), flushed, "no cache was flushed");
 }

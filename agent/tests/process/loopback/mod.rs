@@ -1,4 +1,4 @@
-//! Meshes on loopback: library meshes in this process, and agents as processes of their own.
+//! Tests on loopback, with in-process meshes and agent processes.
 
 mod acks;
 mod agent_lifecycle;
@@ -38,40 +38,40 @@ use weft_test_support::wait_until_async;
 
 use crate::support::SOON;
 
-/// A mesh of this process on any free loopback port.
+/// Returns a builder for an in-process mesh on a free loopback port.
 fn peer(cluster: &str, name: &str) -> MeshBuilder {
     Mesh::builder(cluster).name(name).bind(([127, 0, 0, 1], 0).into())
 }
 
-/// Starts it.
 async fn start(builder: MeshBuilder) -> Mesh {
-    builder.start().await.expect("loopback has a free port")
+    builder.start().await.expect("start the mesh")
 }
 
-/// Waits until `done`, letting everything else run meanwhile.
+/// Waits up to [`TIMEOUT`] for `condition`, letting other tasks run in the meantime.
 async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     wait_until_async(what, SOON, async || done()).await;
 }
 
-/// Waits until a mesh's status is as it should be, and returns it.
+/// Waits until the mesh's status satisfies `condition`, and returns that status.
 async fn shows(mesh: &Mesh, what: &str, done: impl FnMut(&Status) -> bool) -> Status {
     let status = tokio::time::timeout(SOON, mesh.wait_for(done)).await;
-    let status = status.unwrap_or_else(|_| panic!("{}: not within {SOON:?}: {what}", mesh.name()));
-    status.expect("nobody has left it")
+    let status =
+        status.unwrap_or_else(|_| panic!("{}: timed out after {SOON:?}: {what}", mesh.name()));
+    status.expect("mesh is running")
 }
 
 /// Waits until each mesh sees exactly as many live members as there are meshes.
 async fn all_see_each_other(meshes: &[Mesh]) {
     let everyone = meshes.len();
     for mesh in meshes {
-        shows(mesh, "it has met all others", |status| {
+        shows(mesh, "membership converges", |status| {
             status.members_alive == everyone && (status.joined || everyone == 1)
         })
         .await;
     }
 }
 
-/// Waits until a mesh has applied so many records of a peer without a gap; all of the peer's lives together.
+/// Waits until `mesh` has applied `records` records from `peer`, summed over its generations.
 async fn applies(mesh: &Mesh, peer: &str, records: u64) {
     shows(mesh, &format!("{records} records of {peer} are applied"), |status| {
         let streams = status.streams.iter().filter(|stream| stream.peer == peer);

@@ -1,7 +1,7 @@
-//! What `packaging/` and the Vagrantfile say, told to the real program: the settings are understood, an
-//! agent starts with them, and the probes are answered.
+//! Runs the agent with the configuration in `packaging/` and the Vagrantfile, and checks that it
+//! accepts the settings, starts and passes the probes.
 //!
-//! Files go to a scratch folder instead of `/etc/weft`, and ports are free ones.
+//! A temporary directory replaces `/etc/weft`, and free ports replace the configured ones.
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -17,44 +17,44 @@ use crate::agents::{Agent, AgentSpec};
 use crate::support::{SOON, WEFT, weft};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// Where key, token and settings are on a real host.
+/// Location of the key, token and configuration on a real host.
 const ETC: &str = "/etc/weft";
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(Path::new(ROOT).join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
 }
 
-/// A scratch folder with a key and a token.
+/// Returns a temporary directory with a key and a bearer token.
 fn secrets() -> TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     let key = weft(&["keys", "new"]).stdout;
     for (name, text) in [("key", &key[..]), ("token", b"0123456789abcdef0123456789abcdef")] {
         let path = dir.path().join(name);
-        std::fs::write(&path, text).expect("room");
-        std::fs::set_permissions(&path, Permissions::from_mode(0o440)).expect("our own file");
+        std::fs::write(&path, text).expect("write the file");
+        std::fs::set_permissions(&path, Permissions::from_mode(0o440)).expect("set permissions");
     }
     dir
 }
 
-/// Asserts that each of these variables is a setting whose value an agent takes.
+/// Asserts that each variable names a setting and has a valid value.
 fn understood(variables: &BTreeMap<String, String>, args: &[&str]) {
     let mut command = Command::new(WEFT);
     command.env_clear().envs(variables).args(["config", "print", "--origin"]).args(args);
-    let output = command.output().expect("the binary runs");
+    let output = command.output().expect("run the binary");
     let (said, printed) =
         (String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{variables:?}: {said}");
-    // The clients have one of their own.
+    // `WEFT_AGENT` configures the client commands, not the agent.
     for name in variables.keys().filter(|name| *name != "WEFT_AGENT") {
         assert!(printed.contains(&format!("# {name}\n")), "{name} sets nothing: {printed}");
     }
 }
 
-/// Starts an agent with these variables, on ports of its own.
+/// Starts an agent with these variables, on free ports.
 fn start(variables: &BTreeMap<String, String>, args: &[&str]) -> Agent {
     let settings = variables.clone().into_iter().filter(|(name, _)| name != "WEFT_LOG_FORMAT");
     let spec = AgentSpec::new(WEFT, args.iter().copied()).env(settings);
-    // Names of services are not known here; that is a warning, and the peer starts.
+    // Kubernetes service names do not resolve here, which is only a warning.
     Agent::start(spec.with("--bind", "127.0.0.1:0"))
 }
 
@@ -70,12 +70,12 @@ fn texts(of: &Yaml<'_>, key: &str) -> Vec<String> {
     list(of, key).iter().filter_map(|item| item.as_str()).map(str::to_owned).collect()
 }
 
-/// A container's variables, with what Kubernetes puts in.
+/// Returns a container's `WEFT_*` variables, with Kubernetes' substitutions applied.
 fn variables(container: &Yaml<'_>) -> BTreeMap<String, String> {
     let filled = |item: &Yaml<'_>| {
         let value = text(item, "value").replace("$(POD_IP)", "10.0.0.5");
         let value = value.replace("$(POD_NAME)", "pod-0");
-        // What comes from a field of the pod.
+        // An empty value stands for a `valueFrom` reference to a pod field.
         let value = if value.is_empty() { "node-1".to_owned() } else { value };
         (text(item, "name").to_owned(), value)
     };
@@ -83,7 +83,7 @@ fn variables(container: &Yaml<'_>) -> BTreeMap<String, String> {
     all.filter(|(name, _)| name.starts_with("WEFT_")).collect()
 }
 
-/// Asks as Kubernetes does.
+/// Runs one of a container's probes as Kubernetes would, until it passes.
 fn probe(container: &Yaml<'_>, kind: &str, agent: &Agent, settings: &BTreeMap<String, String>) {
     let Some(probe) = container.as_mapping_get(kind) else { return };
     if let Some(get) = probe.as_mapping_get("httpGet") {
@@ -91,13 +91,13 @@ fn probe(container: &Yaml<'_>, kind: &str, agent: &Agent, settings: &BTreeMap<St
         wait_until(path, SOON, || agent.get_as_stranger(path).is_ok());
         return;
     }
-    let asked = texts(probe.as_mapping_get("exec").expect("one of both"), "command");
+    let asked = texts(probe.as_mapping_get("exec").expect("httpGet or exec"), "command");
     assert_eq!(asked[0], "weft");
     let answers = || {
         let mut command = Command::new(WEFT);
         command.env_clear().envs(settings).args(&asked[1..]);
         command.env("WEFT_AGENT", format!("http://{}", agent.http()));
-        command.output().expect("the binary runs").status.success()
+        command.output().expect("run the binary").status.success()
     };
     wait_until(&asked.join(" "), SOON, answers);
 }
@@ -112,7 +112,7 @@ fn runs_as_said(manifest: &str) {
         .flat_map(|pod| list(pod, "initContainers").iter().chain(list(pod, "containers")))
         .filter(|container| text(container, "image").contains("/weft:"))
         .collect();
-    let [container] = containers[..] else { panic!("{manifest}: not one container of ours") };
+    let [container] = containers[..] else { panic!("{manifest}: expected one weft container") };
     assert_eq!(texts(container, "args"), ["agent"]);
 
     let mut settings = variables(container);
@@ -120,14 +120,17 @@ fn runs_as_said(manifest: &str) {
     let dir = secrets();
     for value in settings.values_mut().filter(|value| value.starts_with(ETC)) {
         let name = value.trim_start_matches(ETC).trim_start_matches('/').to_owned();
-        assert!(source.contains(&format!("--from-file={name}")), "{manifest}: who makes {name}?");
+        assert!(
+            source.contains(&format!("--from-file={name}")),
+            "{manifest}: no secret for {name}"
+        );
         *value = dir.path().join(name).display().to_string();
     }
     let agent = start(&settings, &[]);
     for kind in ["startupProbe", "livenessProbe", "readinessProbe"] {
         probe(container, kind, &agent, &settings);
     }
-    let refused = agent.get_as_stranger("/v1/status").expect_err("it wants the token");
+    let refused = agent.get_as_stranger("/v1/status").expect_err("a token is required");
     assert!(refused.to_string().contains("401"), "{refused}");
 }
 
@@ -141,7 +144,7 @@ fn the_sidecar_runs_as_it_says() {
     runs_as_said("packaging/kubernetes/sidecar.yaml");
 }
 
-/// The value of `key=` in the unit; the one that begins with `start` where there are several.
+/// Returns the first value of `key=` in a systemd unit that starts with `prefix`.
 fn unit_value<'u>(unit: &'u str, key: &str, start: &str) -> &'u str {
     let value = |line: &'u str| line.strip_prefix(key)?.strip_prefix('=');
     let found = unit.lines().filter_map(value).find(|value| value.starts_with(start));
@@ -152,12 +155,13 @@ fn unit_value<'u>(unit: &'u str, key: &str, start: &str) -> &'u str {
 fn the_unit_runs_with_what_the_vagrantfile_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let systemctl = dir.path().join("systemctl");
-    std::fs::write(&systemctl, "#!/bin/sh\n").expect("room");
-    std::fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).expect("our own file");
+    std::fs::write(&systemctl, "#!/bin/sh\n").expect("write the stub");
+    std::fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).expect("set permissions");
 
-    // What the Vagrantfile hands to the script, by name.
+    // Collect the names of the variables that the Vagrantfile passes to the script.
     let vagrantfile = read("Vagrantfile");
-    let (_, handed) = vagrantfile.split_once("packaging/vagrant.sh\", env: {").expect("it runs it");
+    let (_, handed) =
+        vagrantfile.split_once("packaging/vagrant.sh\", env: {").expect("a provisioner");
     let (handed, _) = handed.split_once("\n        }").expect("the end of the hash");
     let names =
         handed.lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
@@ -175,11 +179,11 @@ fn the_unit_runs_with_what_the_vagrantfile_writes() {
             "GATEWAY" => "192.168.61.11:7990".to_owned(),
             "LINK" => "us=192.168.62.11:7990".to_owned(),
             "KEY" => "0b".repeat(32),
-            other => panic!("what is {other}?"),
+            other => panic!("unknown variable {other}"),
         };
         script.env(name, value);
     }
-    let output = script.output().expect("there is a shell");
+    let output = script.output().expect("run the script");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     let here = |path: &str| format!("{}{path}", dir.path().display());
@@ -197,7 +201,7 @@ fn the_unit_runs_with_what_the_vagrantfile_writes() {
         &variables,
         &["--config", &config, "--multicast", "off", "--gateway", "127.0.0.1:0", "--link", "us"],
     );
-    assert_eq!(agent.status().expect("it answers")["name"], "eu-1");
+    assert_eq!(agent.status().expect("fetch the status")["name"], "eu-1");
 }
 
 #[test]
@@ -205,12 +209,12 @@ fn systemd_understands_the_unit() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("weft.service");
     let unit = read("packaging/weft.service").replace("/usr/local/bin/weft", WEFT);
-    std::fs::write(&path, unit).expect("room");
+    std::fs::write(&path, unit).expect("write the unit");
     let output = Command::new("systemd-analyze")
         .args(["verify", "--man=no"])
         .arg(&path)
         .output()
-        .expect("systemd-analyze is there (Debian package systemd)");
+        .expect("this test needs systemd-analyze: apt-get install systemd");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.is_empty(), "{said}");
 }

@@ -1,10 +1,10 @@
-//! Names: two live processes that have one, and those that are made up.
+//! Duplicate and generated peer names.
 
 use std::time::Duration;
 
 use super::{all_see_each_other, eventually, peer, shows, start};
 
-/// More than the window and the queue of a publisher hold together.
+/// Exceeds a publisher's send window and queue combined.
 const FLOOD: u32 = 400_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -15,13 +15,13 @@ async fn of_two_peers_with_one_name_both_publish_and_are_bound_by_tokens() {
     all_see_each_other(&meshes).await;
     meshes.push(start(peer("names", "web").seed(&addr)).await);
 
-    // The one that was there first writes on while it loses its name.
+    // The older peer keeps publishing while it is renamed.
     let older = meshes[1].clone();
     let writer = std::thread::spawn(move || {
         (0..FLOOD)
-            .for_each(|n| older.invalidate("users", n.to_le_bytes()).blocking().expect("room"));
+            .for_each(|n| older.invalidate("users", n.to_le_bytes()).blocking().expect("publish"));
     });
-    eventually("all that it wrote is taken", || writer.is_finished()).await;
+    eventually("the writer finishes", || writer.is_finished()).await;
     writer.join().expect("no write failed");
     all_see_each_other(&meshes).await;
 
@@ -35,17 +35,17 @@ async fn of_two_peers_with_one_name_both_publish_and_are_bound_by_tokens() {
     for writer in [1, 2] {
         assert!(caches.iter().all(|cache| cache.reserve("key").fill(1)));
         caches[writer].invalidate("key").await.unwrap();
-        let token = meshes[writer].token().await.expect("the mesh was not left");
+        let token = meshes[writer].token().await.expect("mesh is running");
         for cache in &caches {
             let seen = cache.get_at_least("key", &token, Duration::from_secs(30)).await;
             assert_eq!(seen, Ok(None), "written by {}", names[writer]);
         }
     }
     let missing = |mesh: &weft::Mesh| mesh.metrics().records_missing;
-    eventually("nothing is missing", || meshes.iter().all(|mesh| missing(mesh) == 0)).await;
+    eventually("no records are missing", || meshes.iter().all(|mesh| missing(mesh) == 0)).await;
 
-    meshes.pop().expect("the younger one").leave().await;
-    shows(&meshes[1], "it has nothing to warn of any more", |status| {
+    meshes.pop().expect("the newer peer").leave().await;
+    shows(&meshes[1], "the warning clears", |status| {
         !status.warnings.iter().any(|warning| warning.contains("this peer's name"))
     })
     .await;

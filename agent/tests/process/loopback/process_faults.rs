@@ -1,4 +1,4 @@
-//! What a system may do to a process: stop it, fork it, and forbid it a call that it used to have.
+//! Behaviour under SIGSTOP, `fork` and a seccomp filter that is installed at run time.
 
 use std::io::BufRead;
 use std::sync::atomic::AtomicUsize;
@@ -18,10 +18,10 @@ use crate::support::SOON;
 const TTL: Duration = Duration::from_millis(200);
 
 fn mortal(mesh: &Mesh) -> Cache<u32> {
-    mesh.cache_builder("mortal").time_to_live(TTL).build().expect("it is set up well")
+    mesh.cache_builder("mortal").time_to_live(TTL).build().expect("a valid cache")
 }
 
-/// A write whose source changes at once.
+/// Begins and immediately completes a write.
 fn write<V>(cache: &Cache<V>, key: &[u8], value: V) -> Result<Written, PublishError>
 where
     V: Clone + Send + Sync + 'static,
@@ -29,9 +29,9 @@ where
     Ok(cache.begin_write(key).blocking()?.insert(value))
 }
 
-/// The process that the next test stops; by itself it does nothing.
+/// Entry point of the process that the next test pauses. Does nothing when run directly.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by another test, as a process of its own"]
+#[ignore = "run as a child process by another test"]
 async fn a_reader_of_values_that_expire() {
     if std::env::var(SEED).is_err() {
         return;
@@ -63,54 +63,55 @@ async fn a_reader_of_values_that_expire() {
 
 #[test]
 fn a_process_that_was_stopped_returns_nothing_that_expired_meanwhile() {
-    let mut reader =
-        Reader::spawn("loopback::process_faults::a_reader_of_values_that_expire", "none");
+    let mut reader = Reader::spawn("loopback::process_faults::expiring_reader_process", "none");
     for _ in 0..10 {
         let rounds =
             |answer: String| answer.split(' ').next_back().unwrap().parse::<u32>().unwrap();
         let before = rounds(reader.read());
-        wait_until("it reads", SOON, || rounds(reader.read()) > before + 1);
+        wait_until("the reader makes progress", SOON, || rounds(reader.read()) > before + 1);
         signal(&reader.child, libc::SIGSTOP);
-        wait_until("it has stopped", SOON, || has_stopped(reader.child.id()));
+        wait_until("the reader stops", SOON, || has_stopped(reader.child.id()));
         let stopped = Instant::now();
-        wait_until("its values have expired", SOON, || stopped.elapsed() > TTL);
+        wait_until("the TTL elapses", SOON, || stopped.elapsed() > TTL);
         signal(&reader.child, libc::SIGCONT);
     }
     let answer = reader.read();
-    assert!(answer.starts_with("0 "), "returned after they had expired, rounds: {answer}");
+    assert!(answer.starts_with("0 "), "expired values were returned (count, rounds): {answer}");
 }
 
-/// What the child of a fork says, a small number; it is ended when it takes too long.
+/// Runs `body` in a forked child and returns its result as the exit code. Kills the child on
+/// timeout.
 fn in_a_fork(answer: impl FnOnce() -> i32) -> i32 {
     struct Running(libc::pid_t);
     impl Drop for Running {
         fn drop(&mut self) {
-            // SAFETY: the child is ours, and was not waited for.
+            // SAFETY: the child has not been reaped, so its ID was not reused. The status may be
+            // null.
             unsafe {
                 libc::kill(self.0, libc::SIGKILL);
                 libc::waitpid(self.0, std::ptr::null_mut(), 0);
             }
         }
     }
-    // SAFETY: the child has this thread alone, and ends without cleaning up. That it can do what it is
-    // to do here, whatever the other threads were at, is what is tested.
+    // SAFETY: the child has only this thread, and exits without running cleanup. The tests check
+    // precisely that `body` works regardless of what the other threads were doing.
     let child = unsafe { libc::fork() };
-    assert!(child >= 0, "the system forks");
+    assert!(child >= 0, "fork failed");
     if child == 0 {
-        // SAFETY: it takes a number and does not return.
+        // SAFETY: `_exit` takes no pointers and does not return.
         unsafe { libc::_exit(answer()) };
     }
     let (running, mut status) = (Running(child), 0);
-    wait_until("the child has ended", SOON, || {
-        // SAFETY: the child is ours, and the status lives.
+    wait_until("the child exits", SOON, || {
+        // SAFETY: `child` is a child of this process, and `status` outlives the call.
         unsafe { libc::waitpid(child, &raw mut status, libc::WNOHANG) == child }
     });
     std::mem::forget(running);
-    assert!(libc::WIFEXITED(status), "the child was ended by a signal: {status}");
+    assert!(libc::WIFEXITED(status), "the child was killed by a signal: {status}");
     libc::WEXITSTATUS(status)
 }
 
-/// The first answer that is wrong, counted from one; or zero.
+/// Returns the 1-based index of the first failed check, or 0 if all passed.
 fn wrong<const N: usize>(answers: [bool; N]) -> i32 {
     answers.iter().position(|&is_right| !is_right).map_or(0, |number| 1 + number as i32)
 }
@@ -120,9 +121,9 @@ async fn in_a_fork_values_expire_and_writes_are_refused() {
     let mesh = start(peer("fork", "parent")).await;
     let (mortal, kept) = (mortal(&mesh), mesh.cache::<u32>("kept").unwrap());
     let visits = mesh.replicated("visits", Raw).fold("sum", |old: u64, new| old + new);
-    let visits = visits.open().await.expect("a free name");
-    write(&kept, b"key", 1).expect("nothing refuses it");
-    write(&mortal, b"key", 1).expect("nothing refuses it");
+    let visits = visits.open().await.expect("open the replica");
+    write(&kept, b"key", 1).expect("write");
+    write(&mortal, b"key", 1).expect("write");
     let written = Instant::now();
     let answer = in_a_fork(|| {
         while written.elapsed() < TTL {}
@@ -136,41 +137,42 @@ async fn in_a_fork_values_expire_and_writes_are_refused() {
             matches!(visits.get("key"), Err(ReplicatedError::Over)),
         ])
     });
-    assert_eq!(answer, 0, "which answer of the child was wrong");
-    write(&kept, b"key", 3).expect("nothing refuses it");
+    assert_eq!(answer, 0, "number of the failed check in the child");
+    write(&kept, b"key", 3).expect("write");
 }
 
 const KEYS: u32 = 50;
 
-/// All that a fork may do with a cache whose values are 1.
+/// Exercises every operation allowed after a fork, on a cache whose values are all 1. Returns 0 on
+/// success.
 fn read_in_a_fork(cache: &Cache<u32>) -> i32 {
     let keys = || (0..KEYS).map(u32::to_le_bytes);
     let load = |key| block_on(cache.get_or_load(key, async || Ok::<_, PublishError>(7)));
     let answers = wrong([
-        // What can't be asked for is a miss.
+        // A lookup that cannot proceed counts as a miss.
         keys().all(|key| cache.get(key).is_none_or(|value| value == 1)),
         keys().all(|key| load(key).is_ok_and(|value| value == 1 || value == 7)),
         load([9; 4]) == Ok(7) && cache.get([9; 4]).is_none(),
         !cache.reserve("new").fill(1),
         cache.stats().capacity > 0,
     ]);
-    cache.invalidate(1_u32.to_le_bytes()).local().expect("short enough");
+    cache.invalidate(1_u32.to_le_bytes()).local().expect("within the length limit");
     let is_gone = cache.get(1_u32.to_le_bytes()).is_none();
-    cache.invalidate_tag("tag").local().expect("short enough");
+    cache.invalidate_tag("tag").local().expect("within the length limit");
     if answers == 0 && !is_gone { 9 } else { answers }
 }
 
-/// The same on a thread of the system's own making: before a thread of Rust's begins it takes a lock, which one in the
-/// parent may have held.
+/// Runs [`read_in_fork`] on a raw pthread. A Rust thread takes a lock at startup, which a thread of
+/// the parent may have held during the fork.
 fn in_a_bare_thread(cache: &Cache<u32>) -> i32 {
     extern "C" fn begin(of: *mut libc::c_void) -> *mut libc::c_void {
-        // SAFETY: it is what `pthread_create` was given, and lives until the thread is joined.
+        // SAFETY: `args` is the pointer passed to `pthread_create`, and is valid until the join.
         let (cache, answer) = unsafe { &mut *of.cast::<(&Cache<u32>, i32)>() };
         *answer = read_in_a_fork(cache);
         std::ptr::null_mut()
     }
     let (mut thread, mut of) = (0, (cache, 10));
-    // SAFETY: all that is pointed to lives until the thread has ended, which is waited for.
+    // SAFETY: the thread is joined before `args` goes out of scope.
     unsafe {
         let begun =
             libc::pthread_create(&raw mut thread, std::ptr::null(), begin, (&raw mut of).cast());
@@ -183,18 +185,18 @@ fn in_a_bare_thread(cache: &Cache<u32>) -> i32 {
 
 #[test]
 fn a_fork_reads_whatever_other_threads_were_doing_to_the_cache() {
-    let mesh = block_on(Mesh::standalone("hammered").start()).expect("it starts");
-    let cache = mesh.cache_builder::<u32>("kept").capacity(100).build().expect("there is room");
+    let mesh = block_on(Mesh::standalone("hammered").start()).expect("start the mesh");
+    let cache = mesh.cache_builder::<u32>("kept").capacity(100).build().expect("build the cache");
     for key in 0..KEYS {
-        write(&cache, &key.to_le_bytes(), 1).expect("nothing refuses it");
+        write(&cache, &key.to_le_bytes(), 1).expect("write");
     }
-    // Each is about locks of its own.
+    // Each workload takes different locks.
     let hammers: [fn(&Mesh, &Cache<u32>, u32); 5] = [
         |_, cache, round| {
             cache
                 .invalidate_prefix([&b"nobody/"[..], &round.to_le_bytes()].concat())
                 .local()
-                .expect("short enough");
+                .expect("within the length limit");
         },
         |_, cache, round| _ = cache.reserve("new").fill(round),
         |_, cache, _| {
@@ -203,9 +205,9 @@ fn a_fork_reads_whatever_other_threads_were_doing_to_the_cache() {
         },
         |_, cache, _| {
             let cache = cache.clone();
-            std::thread::spawn(move || cache.get("none")).join().expect("it only reads");
+            std::thread::spawn(move || cache.get("none")).join().expect("reader does not panic");
         },
-        // Has the caches' house kept at once, which is about the locks that all caches share.
+        // Triggers immediate maintenance, which takes the locks that all caches share.
         |mesh, _, _| _ = mesh.cache_builder::<u32>("brief").capacity(1).build(),
     ];
     let running = Arc::new(());
@@ -217,7 +219,7 @@ fn a_fork_reads_whatever_other_threads_were_doing_to_the_cache() {
         });
     }
     for _ in 0..150 {
-        // The thread that forks may never have read, nor the child's own.
+        // Use fresh threads, so that neither the forking thread nor the child's has read before.
         let forker = cache.clone();
         let answer = std::thread::spawn(move || {
             in_a_fork(|| {
@@ -226,14 +228,15 @@ fn a_fork_reads_whatever_other_threads_were_doing_to_the_cache() {
             })
         });
         assert_eq!(
-            answer.join().expect("the child ended"),
+            answer.join().expect("the child exits"),
             0,
-            "which answer of the child was wrong"
+            "number of the failed check in the child"
         );
     }
 }
 
-/// Values whose `Drop` waits for a lock that this process holds, and others that count theirs.
+/// The test holds this lock to block the `Drop` of values with `blocks` set. Other values count
+/// their drops.
 static HELD: Mutex<()> = Mutex::new(());
 static BEGUN: AtomicUsize = AtomicUsize::new(0);
 static DROPPED: AtomicUsize = AtomicUsize::new(0);
@@ -254,21 +257,21 @@ impl Drop for Dropped {
     }
 }
 
-/// Caches with a value each, which goes with them.
+/// Creates and drops ten caches with one value each.
 fn drop_caches(mesh: &Mesh, waits: bool) {
     for name in 0..10 {
-        let cache = mesh.cache::<Dropped>(&name.to_string()).expect("there is room");
+        let cache = mesh.cache::<Dropped>(&name.to_string()).expect("open the cache");
         assert!(cache.reserve("key").fill(Dropped { waits }));
     }
 }
 
 #[test]
 fn a_fork_with_a_mesh_of_its_own_drops_its_own_values_and_none_of_its_parents() {
-    let parent = block_on(Mesh::standalone("parent").start()).expect("it starts");
-    let held = HELD.lock().expect("nobody panics under it");
+    let parent = block_on(Mesh::standalone("parent").start()).expect("start the mesh");
+    let held = HELD.lock().expect("lock is not poisoned");
     drop_caches(&parent, true);
-    // The others wait behind it.
-    wait_until("the first is being dropped", SOON, || BEGUN.load(Relaxed) > 0);
+    // The remaining values queue up behind the first.
+    wait_until("the first drop blocks", SOON, || BEGUN.load(Relaxed) > 0);
     let answer = in_a_fork(|| {
         let Ok(own) = block_on(Mesh::standalone("child").start()) else { return 1 };
         drop_caches(&own, false);
@@ -282,13 +285,13 @@ fn a_fork_with_a_mesh_of_its_own_drops_its_own_values_and_none_of_its_parents() 
         0
     });
     drop(held);
-    assert_eq!(answer, 0, "2: its values wait behind those of its parent");
+    assert_eq!(answer, 0, "2 means that the child's values queued behind the parent's");
 }
 
-/// Has the system refuse these calls, with this error, to all threads of this process from now on.
+/// Installs a seccomp filter that makes `calls` fail with `error` on all threads of this process.
 fn forbid(calls: &[libc::c_long], error: i32) {
     let step = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
-    // The first word of what a filter sees is the call's number.
+    // The first word of `seccomp_data` is the system call number.
     let mut steps = vec![step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0)];
     for &call in calls {
         steps.extend([
@@ -299,7 +302,8 @@ fn forbid(calls: &[libc::c_long], error: i32) {
     steps.push(step(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW));
     let filter = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
     let flags = libc::SECCOMP_FILTER_FLAG_TSYNC;
-    // SAFETY: the filter and its steps live, and are as long as it says.
+    // SAFETY: `filter` and `instructions` outlive the calls, and `len` is the number of
+    // instructions.
     let refused = unsafe {
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0
             || libc::syscall(
@@ -309,7 +313,7 @@ fn forbid(calls: &[libc::c_long], error: i32) {
                 &raw const filter,
             ) != 0
     };
-    assert!(!refused, "the system takes filters: {}", std::io::Error::last_os_error());
+    assert!(!refused, "failed to install the filter: {}", std::io::Error::last_os_error());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -325,10 +329,10 @@ async fn memory_comes_back_though_the_system_stops_fencing_for_its_readers() {
     replace(10_000);
     forbid(&[libc::SYS_membarrier], libc::EPERM);
     replace(10_000);
-    wait_until("what was removed is freed", SOON, || {
+    wait_until("evicted values are freed", SOON, || {
         replace(10);
         Arc::strong_count(&mark) < 5_000
     });
     replace(100_000);
-    wait_until("and so it goes on", SOON, || Arc::strong_count(&mark) < 5_000);
+    wait_until("reclamation keeps up", SOON, || Arc::strong_count(&mark) < 5_000);
 }

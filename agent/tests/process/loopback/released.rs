@@ -20,12 +20,12 @@ fn fixture(name: &str) -> String {
 /// Copies the released configuration, with the permissions that secrets need.
 fn configuration() -> TempDir {
     let directory = tempfile::tempdir().expect("a directory");
-    fs::create_dir(directory.path().join("held-dir")).expect("our own directory");
+    fs::create_dir(directory.path().join("held-dir")).expect("create the directory");
     let secrets = ["mesh-keys.txt", "link-keys.txt", "http-token.txt"];
     for name in secrets.into_iter().chain(["weft.toml", "seeds.txt", "held-dir/carts.held"]) {
         let copy = directory.path().join(name);
         fs::copy(Path::new(FIXTURES).join(name), &copy).expect("the fixture exists");
-        fs::set_permissions(copy, Permissions::from_mode(0o600)).expect("our own file");
+        fs::set_permissions(copy, Permissions::from_mode(0o600)).expect("set permissions");
     }
     directory
 }
@@ -34,9 +34,9 @@ fn configuration() -> TempDir {
 fn config(directory: &TempDir, args: &[&str], variables: &[(String, String)]) -> String {
     let mut command = Command::new(WEFT);
     command.current_dir(directory).env_clear().envs(variables.iter().cloned());
-    let output = command.arg("config").args(args).output().expect("the binary runs");
+    let output = command.arg("config").args(args).output().expect("run the binary");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).expect("valid UTF-8")
 }
 
 #[test]

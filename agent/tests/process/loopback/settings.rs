@@ -29,21 +29,22 @@ impl Host {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.path().canonicalize().expect("it exists").join(name)
+        self.0.path().canonicalize().expect("the directory exists").join(name)
     }
 
     fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
         let path = self.path(name);
-        fs::create_dir_all(path.parent().expect("a parent")).expect("our own directory");
-        fs::write(&path, contents).expect("our own directory");
-        fs::set_permissions(path, Permissions::from_mode(0o600)).expect("our own file");
+        fs::create_dir_all(path.parent().expect("a parent")).expect("create the directory");
+        fs::write(&path, contents).expect("write the file");
+        fs::set_permissions(path, Permissions::from_mode(0o600)).expect("set permissions");
     }
 
     fn run(&self, args: &[&str], variables: &[(&str, &str)]) -> Run {
         let mut command = Command::new(WEFT);
         command.current_dir(&self.0).env_clear().env("HOME", self.path("home"));
-        let output = command.envs(variables.iter().copied()).args(args).output().expect("it runs");
-        let text = |bytes| String::from_utf8(bytes).expect("text");
+        let output =
+            command.envs(variables.iter().copied()).args(args).output().expect("run the binary");
+        let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
         Run { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
     }
 
@@ -78,7 +79,7 @@ fn key() -> String {
     "0b".repeat(32)
 }
 
-/// The text with a BOM, with CR line endings, and in both byte orders of UTF-16.
+/// Returns `text` with a BOM, with CR line endings, and in both byte orders of UTF-16.
 fn encodings(text: &str) -> [Vec<u8>; 4] {
     let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();

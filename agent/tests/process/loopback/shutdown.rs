@@ -1,5 +1,5 @@
-//! Leaving, and the library without a runtime: whatever executor polls its futures, it needs no timers
-//! and no reactor of it.
+//! Shutdown, and use without a runtime: the library's futures need no timer or reactor from the
+//! executor that polls them.
 
 use std::net::SocketAddr;
 
@@ -9,10 +9,10 @@ use weft_test_support::wait_until;
 
 use crate::support::SOON;
 
-/// A port of an address that nobody else here uses.
+/// Returns a free port on a loopback address that no other test file uses.
 fn lone_port() -> SocketAddr {
     let bound = std::net::UdpSocket::bind("127.87.13.1:0").expect("all of 127/8 is loopback");
-    bound.local_addr().expect("it is bound")
+    bound.local_addr().expect("socket is bound")
 }
 
 fn peer(name: &str, addr: SocketAddr) -> MeshBuilder {
@@ -33,7 +33,7 @@ fn a_port_is_free_when_leaving_returns() {
 fn a_port_is_free_soon_after_the_last_handle_is_dropped() {
     let addr = lone_port();
     let mesh = block_on(peer("dropped", addr).start()).expect("the port is free");
-    // What nobody waits for any more must not keep the loop from hearing that it is over.
+    // Abandoned requests must not keep the event loop from noticing the shutdown.
     for _ in 0..1_000 {
         let waker = std::task::Waker::noop();
         let mut unheard = std::pin::pin!(mesh.refresh());
@@ -45,9 +45,9 @@ fn a_port_is_free_soon_after_the_last_handle_is_dropped() {
 
 #[test]
 fn calls_that_are_held_and_never_polled_again_hold_up_nobody() {
-    let mesh = block_on(peer("held", lone_port()).start()).expect("it starts");
+    let mesh = block_on(peer("held", lone_port()).start()).expect("start the mesh");
     let waker = std::task::Waker::noop();
-    // Far more than the loop takes in a turn.
+    // Far more than the event loop handles in one iteration.
     let mut held: Vec<_> = (0..10_000).map(|_| Box::pin(mesh.refresh())).collect();
     for call in &mut held {
         let _ = call.as_mut().poll(&mut std::task::Context::from_waker(waker));
@@ -57,7 +57,7 @@ fn calls_that_are_held_and_never_polled_again_hold_up_nobody() {
     std::thread::spawn(move || {
         let forgotten = block_on(other.forget("nobody"));
         block_on(other.refresh());
-        done.send(forgotten).expect("the test waits");
+        done.send(forgotten).expect("the receiver is alive");
     });
     assert_eq!(is_done.recv_timeout(SOON), Ok(Ok(0)));
 }
@@ -65,34 +65,35 @@ fn calls_that_are_held_and_never_polled_again_hold_up_nobody() {
 #[test]
 fn every_call_works_without_a_runtime() {
     let (old, new) = (new_key().expect("randomness"), new_key().expect("randomness"));
-    let first = block_on(peer("first", lone_port()).key(old.clone()).start()).expect("it starts");
+    let first =
+        block_on(peer("first", lone_port()).key(old.clone()).start()).expect("start the mesh");
     let seed = first.status().addr.to_string();
     let second = peer("second", lone_port()).key(old.clone()).seed(seed);
-    let second = block_on(second.start()).expect("it starts");
+    let second = block_on(second.start()).expect("start the mesh");
     let meshes = [first, second];
-    wait_until("they see each other", SOON, || {
+    wait_until("membership converges", SOON, || {
         meshes.iter().all(|mesh| mesh.status().members_alive == 2 && mesh.status().joined)
     });
 
-    let users = meshes.each_ref().map(|mesh| mesh.cache::<u32>("users").expect("a good name"));
+    let users = meshes.each_ref().map(|mesh| mesh.cache::<u32>("users").expect("open the cache"));
     let mut watch = block_on(meshes[1].watch(WatchFilter::default()));
     let loaded = users[1].get_or_load("ann", async || Ok::<_, std::io::Error>(1));
-    assert_eq!(block_on(loaded).expect("it loads"), 1);
-    block_on(users[0].invalidate("ann").into_future()).expect("the mesh runs");
-    let token = block_on(meshes[0].token()).expect("the mesh runs");
+    assert_eq!(block_on(loaded).expect("load the value"), 1);
+    block_on(users[0].invalidate("ann").into_future()).expect("mesh is running");
+    let token = block_on(meshes[0].token()).expect("mesh is running");
     assert_eq!(block_on(users[1].get_at_least("ann", &token, SOON)), Ok(None));
     assert!(block_on(watch.next()).is_some());
     assert_eq!(block_on(meshes[0].forget("nobody")), Ok(0));
     block_on(meshes[0].refresh());
 
     for mesh in &meshes {
-        block_on(mesh.add_key(new.clone())).expect("there is room for it");
+        block_on(mesh.add_key(new.clone())).expect("add the key");
     }
     for mesh in &meshes {
-        block_on(mesh.use_key(new.id())).expect("both have it");
+        block_on(mesh.use_key(new.id())).expect("use the key");
     }
     for mesh in &meshes {
-        block_on(mesh.drop_key(old.id())).expect("nobody uses it");
+        block_on(mesh.drop_key(old.id())).expect("drop the key");
     }
     let [first, second] = meshes;
     let report = block_on(first.leave());

@@ -1,4 +1,4 @@
-//! One load of a key for all peers.
+//! Cluster-wide single-flight loading (`once_per_cluster`).
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -12,12 +12,12 @@ use weft::{Answer, EntryOptions, Load, LoadingCache, Mesh, Raw};
 
 use super::{all_see_each_other, eventually, peer, start};
 
-/// What all peers load from. Its answers wait until they may go.
+/// The source that all peers load from. Each load waits for a permit before it returns.
 #[derive(Clone)]
 struct Source {
     text: Arc<Mutex<Result<String, &'static str>>>,
     answers: Arc<Semaphore>,
-    /// The peers that it was asked by.
+    /// Index of the peer that made each call.
     asked_by: Arc<Mutex<Vec<usize>>>,
 }
 
@@ -28,25 +28,25 @@ impl Source {
     }
 
     fn says(&self, text: Result<&str, &'static str>) {
-        *self.text.lock().expect("nobody panics with it") = text.map(str::to_owned);
+        *self.text.lock().expect("lock is not poisoned") = text.map(str::to_owned);
     }
 
     fn asked_by(&self) -> Vec<usize> {
-        self.asked_by.lock().expect("nobody panics with it").clone()
+        self.asked_by.lock().expect("lock is not poisoned").clone()
     }
 
-    /// The cache of a peer that loads from it.
+    /// Builds the loading cache of peer `number` on top of this source.
     fn cache(&self, mesh: &Mesh, number: usize) -> LoadingCache<String> {
         let source = self.clone();
         let load = move |load: Load<String>| {
             let source = source.clone();
             async move {
-                source.asked_by.lock().expect("nobody panics with it").push(number);
-                source.answers.acquire().await.expect("it is never closed").forget();
+                source.asked_by.lock().expect("lock is not poisoned").push(number);
+                source.answers.acquire().await.expect("semaphore is open").forget();
                 let text = source
                     .text
                     .lock()
-                    .expect("nobody panics with it")
+                    .expect("lock is not poisoned")
                     .clone()
                     .map_err(io::Error::other)?;
                 let options = EntryOptions::new().ttl(Duration::from_secs(600)).tag(load.key());
@@ -79,30 +79,30 @@ async fn a_thousand_callers_at_ten_peers_ask_the_source_once() {
     };
     for (key, text) in [("a", "one"), ("b", "two"), ("c", "three")] {
         source.says(Ok(text));
-        source.asked_by.lock().expect("nobody panics with it").clear();
+        source.asked_by.lock().expect("lock is not poisoned").clear();
         source.answers.add_permits(1);
         let fetched = fetched(key).await;
         assert!(fetched.iter().all(|value| value.as_ref().is_ok_and(|value| value == text)));
         assert_eq!(source.asked_by().len(), 1, "{key}");
-        assert!(caches.iter().all(|cache| cache.get(key).is_some()), "each has a copy");
+        assert!(caches.iter().all(|cache| cache.get(key).is_some()), "every peer caches it");
     }
     let loads: Vec<_> = caches.iter().map(|cache| cache.stats()).collect();
     let by_others: u64 = loads.iter().map(|stats| stats.loads_by_others).sum();
     assert_eq!((by_others, loads.iter().map(|stats| stats.loads).sum()), (27, 30));
 
-    // Its tag goes with it, and what is loaded next is new.
+    // The tag is shared along with the value, and invalidating it causes a fresh load.
     source.says(Ok("four"));
     source.answers.add_permits(1);
-    meshes[3].invalidate_tag("reports", "a").acked_by_all().await.expect("all have heard");
+    meshes[3].invalidate_tag("reports", "a").acked_by_all().await.expect("all peers acknowledge");
     assert!(caches.iter().all(|cache| cache.get("a").is_none()));
     assert!(fetched("a").await.into_iter().all(|value| value.expect("loaded") == "four"));
     assert_eq!(source.asked_by().len(), 2);
 
-    // What fails does so for all, and the next ones ask again.
+    // A failure reaches all callers, and later callers load again.
     source.says(Err("the disk is full"));
     source.answers.add_permits(1);
     for failed in fetched("d").await {
-        let why = failed.expect_err("it fails").to_string();
+        let why = failed.expect_err("the load fails").to_string();
         assert!(
             ["the disk is full", "recently failed on another peer"]
                 .iter()
@@ -131,11 +131,11 @@ async fn when_who_loads_is_gone_another_one_does() {
         callers.map(fetch).map(tokio::spawn).collect::<Vec<_>>()
     };
     let waiting = callers(&caches);
-    eventually("the source is asked", || !source.asked_by().is_empty()).await;
+    eventually("the load starts", || !source.asked_by().is_empty()).await;
     let gone = source.asked_by()[0];
     drop((caches.remove(gone), meshes.remove(gone)));
     waiting[gone].abort();
-    eventually("it is asked again", || source.asked_by().len() == 2).await;
+    eventually("another peer loads", || source.asked_by().len() == 2).await;
     assert_ne!(source.asked_by()[1], gone);
     source.answers.add_permits(2);
     for (_, caller) in waiting.into_iter().enumerate().filter(|&(number, _)| number != gone) {
@@ -159,5 +159,5 @@ async fn a_peer_that_never_loads_is_not_waited_for() {
     }
     assert_eq!(source.asked_by().len(), 40);
     let by = |number: usize| source.asked_by().iter().filter(|&&by| by == number).count();
-    assert!(by(0) > 5 && by(1) > 5, "they share the work");
+    assert!(by(0) > 5 && by(1) > 5, "both peers do some loads");
 }

@@ -42,7 +42,7 @@ fn has(agent: &Agent, key: &str) -> bool {
 /// Returns the exit code and output of `weft check`.
 fn check(agent: &Agent) -> (Option<i32>, String) {
     let output = weft(&["check", "--agent", &agent.http().to_string()]);
-    (output.status.code(), String::from_utf8(output.stdout).expect("text"))
+    (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
 }
 
 /// Stops the agent, and asserts that it reports unsaved data because of `reason`.
@@ -60,7 +60,7 @@ fn snapshot_beyond_the_file_size_limit_fails_the_exit() {
     let dir = tempfile::tempdir().unwrap();
     let agent = start_ready(replica(dir.path()));
     let (pid, limit) = (agent.pid().try_into().unwrap(), libc::rlimit { rlim_cur: 0, rlim_max: 0 });
-    // SAFETY: the process is our own child, and the call only reads `limit`.
+    // SAFETY: `pid` is a child of this process, and the call only reads `limit`.
     assert_eq!(unsafe { libc::prlimit(pid, libc::RLIMIT_FSIZE, &limit, std::ptr::null_mut()) }, 0);
     set(&agent, "ann");
     assert_eq!(agent.status().unwrap()["snapshots"][0]["unsaved"], true);

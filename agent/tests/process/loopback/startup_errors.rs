@@ -1,4 +1,4 @@
-//! Agents that cannot start: one line that says why, and the documented exit code.
+//! An agent that cannot start prints a one-line reason and exits with the documented code.
 
 use std::net::{TcpListener, UdpSocket};
 use std::process::{Command, Output};
@@ -6,23 +6,23 @@ use std::process::{Command, Output};
 use crate::agents::AgentSpec;
 use crate::support::WEFT;
 
-/// The command line can't be understood.
+/// The command line is invalid.
 const USAGE: i32 = 2;
-/// The agent could not start.
+/// The agent failed to start.
 const AGENT: i32 = 4;
-/// A setting can't be used.
+/// The configuration is invalid.
 const CONFIG: i32 = 78;
 
-/// Runs an agent that is expected to end by itself; should it start, then on ports of its own.
+/// Runs an agent that is expected to exit. It gets free ports in case it does start.
 fn run(args: &[&str]) -> Output {
     let mut spec = AgentSpec::new(WEFT, args.iter().copied());
     if !args.contains(&"--bind") {
         spec = spec.with("--bind", "127.0.0.1:0");
     }
-    spec.command().output().expect("the binary runs")
+    spec.command().output().expect("run the binary")
 }
 
-/// Asserts that it ends with `code` after one line on stderr that has all of `words`.
+/// Asserts that the agent exits with `code`, and that stderr is one line containing all of `words`.
 fn refuses(args: &[&str], code: i32, words: &[&str]) {
     let output = run(args);
     let said = String::from_utf8_lossy(&output.stderr);
@@ -48,7 +48,7 @@ fn ports_in_use_are_named() {
 fn addresses_and_interfaces_that_are_not_here_are_named_with_those_that_are() {
     let group = ["--multicast", "239.255.87.77:7999", "--multicast-interface", "nosuch0"];
     refuses(&group, AGENT, &["\"nosuch0\"", "lo 127.0.0.1"]);
-    // Documentation's own network: nobody has it.
+    // Reserved for documentation (TEST-NET-1), so no host has this address.
     refuses(&["--bind", "192.0.2.1:7946", "--insecure"], AGENT, &["192.0.2.1", "lo 127.0.0.1"]);
 }
 

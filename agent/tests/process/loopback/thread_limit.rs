@@ -1,5 +1,5 @@
-//! A process that the system gives no more threads: its caches do without, say so, and recover, and its
-//! watchers do without.
+//! Behaviour when the OS refuses to create threads. Caches keep working, warn and recover, and
+//! watchers are still woken.
 
 use std::pin::pin;
 use std::process::Command;
@@ -17,13 +17,13 @@ use super::freshness::SEED;
 use super::{peer, start};
 use crate::support::SOON;
 
-/// Nobody else here has it: the limit counts all threads of a user.
+/// A user ID that nothing else uses, because `RLIMIT_NPROC` counts all threads of a user.
 const USER: libc::uid_t = 54_871;
 const TTL: Duration = Duration::from_millis(200);
-/// How much earlier than that a value may go.
+/// How long before its TTL a value may expire.
 const EARLY: Duration = Duration::from_millis(27);
 
-/// Its `Drop` is the application's.
+/// A value with a custom `Drop`, so that it has to be dropped on a background thread.
 #[derive(Clone)]
 struct Value;
 
@@ -31,13 +31,14 @@ impl Drop for Value {
     fn drop(&mut self) {}
 }
 
-/// Has the system refuse new threads to this process, or no longer.
+/// Makes thread creation fail in this process, or lifts that limit.
 fn refuse_threads(refuse: bool) {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the limit lives. Root is bound by none, so the process becomes another user for good.
+    // SAFETY: `limit` outlives the calls. Root is exempt from the limit, so the process switches to
+    // another user permanently.
     unsafe {
         if libc::getuid() == 0 {
-            assert_eq!(libc::setresuid(USER, USER, USER), 0, "root may");
+            assert_eq!(libc::setresuid(USER, USER, USER), 0, "setresuid failed");
         }
         assert_eq!(libc::getrlimit(libc::RLIMIT_NPROC, &raw mut limit), 0);
         limit.rlim_cur = if refuse { 1 } else { limit.rlim_max };
@@ -47,20 +48,20 @@ fn refuse_threads(refuse: bool) {
 }
 
 fn write(cache: &Cache<Value>, key: &str) -> Written {
-    cache.begin_write(key).blocking().expect("nothing refuses it").insert(Value)
+    cache.begin_write(key).blocking().expect("begin the write").insert(Value)
 }
 
-/// The process that the next test starts; by itself it does nothing.
+/// Entry point of a child process started by [`run`]. Does nothing when run directly.
 #[test]
-#[ignore = "run by another test, as a process of its own"]
+#[ignore = "run as a child process by another test"]
 fn caches_without_threads() {
     if std::env::var(SEED).is_err() {
         return;
     }
-    let mesh = block_on(Mesh::standalone("threads").start()).expect("it needs no thread");
+    let mesh = block_on(Mesh::standalone("threads").start()).expect("start the mesh");
     refuse_threads(true);
     let builder = mesh.cache_builder("users").time_to_live(TTL).max_weight(10, |_, _| 1);
-    let cache = builder.build().expect("nor does a cache");
+    let cache = builder.build().expect("build the cache");
     for _ in 0..5 {
         let begun = Instant::now();
         assert_eq!(write(&cache, "ann"), Written::Stored);
@@ -70,11 +71,11 @@ fn caches_without_threads() {
             if cache.with("ann", |_| ()).is_none() {
                 break;
             }
-            assert!(age <= TTL, "{age:?}: returned after its time");
+            assert!(age <= TTL, "{age:?}: returned after expiry");
         }
-        assert!(begun.elapsed() >= TTL - EARLY, "gone before its time");
+        assert!(begun.elapsed() >= TTL - EARLY, "expired too early");
     }
-    // What was replaced waits for a thread to drop it, until there is no more room.
+    // Replaced values queue up for the drop thread until the queue is full.
     while write(&cache, "ann") != Written::Clogged {}
     let warnings = || mesh.status().warnings.join("\n");
     let said = warnings();
@@ -85,13 +86,13 @@ fn caches_without_threads() {
     assert!(metrics.caches[0].1.leaving > 0, "{metrics:?}");
 
     refuse_threads(false);
-    // Nobody looks at the status; giving values is enough.
+    // Storing values must trigger recovery on its own, without a status call.
     wait_until("values are stored again", SOON, || cache.reserve("ann").fill(Value));
-    wait_until("nothing is left to warn of", SOON, || warnings().is_empty());
-    wait_until("what expired is swept", SOON, || cache.is_empty());
+    wait_until("the warnings clear", SOON, || warnings().is_empty());
+    wait_until("expired entries are swept", SOON, || cache.is_empty());
 }
 
-/// Notes that it was called.
+/// A waker that records whether it was woken.
 #[derive(Default)]
 struct Notes(AtomicBool);
 
@@ -101,9 +102,9 @@ impl Wake for Notes {
     }
 }
 
-/// As above.
+/// Entry point of a child process started by [`run`]. Does nothing when run directly.
 #[test]
-#[ignore = "run by another test, as a process of its own"]
+#[ignore = "run as a child process by another test"]
 fn a_watcher_without_threads() {
     if std::env::var(SEED).is_err() {
         return;
@@ -116,27 +117,27 @@ fn a_watcher_without_threads() {
         let waker = Waker::from(Arc::clone(&notes));
         let mut next = pin!(watch.next());
         assert!(next.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-        mesh.invalidate("users", "ann").blocking().expect("there is room");
+        mesh.invalidate("users", "ann").blocking().expect("queue has capacity");
         wait_until("the watcher is woken", SOON, || notes.0.load(Relaxed));
         assert!(matches!(block_on(next), Some(WatchBatch::Applied(_))));
     }
 }
 
-/// Runs one of the tests above that do nothing by themselves.
+/// Runs one of the ignored tests above in a child process.
 fn run(test: &str) {
-    let mut child = Command::new(std::env::current_exe().expect("this test has a path"));
+    let mut child = Command::new(std::env::current_exe().expect("path of the test binary"));
     child.args(["--exact", "--ignored", &format!("loopback::thread_limit::{test}")]);
-    let output = child.env(SEED, "none").output().expect("this test can be started");
+    let output = child.env(SEED, "none").output().expect("run the child");
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("1 passed"), "{output:?}");
 }
 
 #[test]
 fn caches_do_without_the_threads_that_the_system_refuses_and_recover() {
-    run("caches_without_threads");
+    run("cache_process");
 }
 
 #[test]
 fn watchers_are_woken_without_the_thread_that_the_system_refuses() {
-    run("a_watcher_without_threads");
+    run("watcher_process");
 }

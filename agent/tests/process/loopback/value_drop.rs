@@ -1,4 +1,4 @@
-//! Values whose `Drop` is the application's: it panics, blocks, locks, and writes to caches.
+//! Cached values with an arbitrary `Drop` that panics, blocks, takes locks or writes to caches.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -14,7 +14,7 @@ use weft::{AckError, Cache, EntryOptions, Mesh, PublishError, Write, Written};
 use super::{all_see_each_other, eventually, peer, shows, start};
 use crate::support::SOON;
 
-/// Does something as it is dropped, unless the test got it back.
+/// A value that runs a callback on drop, unless it was returned to the test.
 #[derive(Clone)]
 struct Value {
     version: u32,
@@ -26,7 +26,7 @@ impl Value {
         Self { version, dropped: Some(Arc::new(dropped)) }
     }
 
-    /// What a call returned is the test's own.
+    /// Disarms a value that a call returned, since the test owns it, and returns its version.
     fn returned(mut self) -> u32 {
         self.dropped = None;
         self.version
@@ -41,34 +41,33 @@ impl Drop for Value {
     }
 }
 
-/// As code does that fails, but without a word.
+/// Panics without printing a message.
 fn panics() {
-    resume_unwind(Box::new("as a value may, when it is dropped"));
+    resume_unwind(Box::new("injected panic in drop"));
 }
 
-/// Ends within a time that no deadlock keeps.
+/// Runs a closure on another thread, and panics if it does not finish in time.
 fn ends(what: &str, run: impl FnOnce() + Send + 'static) {
     let (done, is_done) = mpsc::sync_channel(1);
     let thread = thread::spawn(move || {
         run();
-        done.send(()).expect("somebody waits");
+        done.send(()).expect("the receiver is alive");
     });
     if let Err(mpsc::RecvTimeoutError::Timeout) = is_done.recv_timeout(SOON) {
-        panic!("{what}: not within {SOON:?}");
+        panic!("{what}: timed out after {SOON:?}");
     }
     thread.join().unwrap_or_else(|panic| resume_unwind(panic));
 }
 
-/// Makes values for calls.
 type Make = Arc<dyn Fn() -> Value + Send + Sync>;
 
-const NOT_REFUSED: &str = "nothing refuses it";
+const NOT_REFUSED: &str = "the call succeeds";
 
 fn begin(cache: &Cache<Value>, key: &[u8]) -> Write<Value> {
     cache.begin_write(key).blocking().expect(NOT_REFUSED)
 }
 
-/// Everything that ends a write.
+/// Exercises every way to end a write.
 fn writes(cache: &Cache<Value>, key: &[u8], value: &Make) {
     assert_eq!(begin(cache, key).insert(value()), Written::Stored);
     let tagged = EntryOptions::new().tag("t");
@@ -98,7 +97,7 @@ fn writes(cache: &Cache<Value>, key: &[u8], value: &Make) {
     assert!(cache.get(key).is_none());
 }
 
-/// Everything that stores what was loaded.
+/// Exercises every way to store a loaded value.
 fn fills(cache: &Cache<Value>, key: &[u8], value: &Make) {
     let overtaken = cache.reserve(key);
     cache.invalidate(key).blocking().expect(NOT_REFUSED);
@@ -109,7 +108,7 @@ fn fills(cache: &Cache<Value>, key: &[u8], value: &Make) {
     assert!(cache.reserve(key).fill_with_options(value(), &tagged));
     cache.invalidate(key).blocking().expect(NOT_REFUSED);
 
-    // Of two callers that wait for one load the first gives up when it has ended.
+    // Two callers share one load, and the first is cancelled after the load completes.
     let load = || {
         let value = Arc::clone(value);
         cache.get_or_load(key, async move || {
@@ -119,18 +118,18 @@ fn fills(cache: &Cache<Value>, key: &[u8], value: &Make) {
     };
     let mut gives_up = Box::pin(load());
     assert!(gives_up.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-    assert_eq!(block_on(load()).expect("it loads").returned(), 1);
+    assert_eq!(block_on(load()).expect("the load succeeds").returned(), 1);
     drop(gives_up);
-    assert_eq!(block_on(load()).expect("it is there").returned(), 1);
+    assert_eq!(block_on(load()).expect("a cache hit").returned(), 1);
     cache.invalidate(key).soft().blocking().expect(NOT_REFUSED);
     let value = Arc::clone(value);
     let loaded = cache.get_or_load_stale(key, async move || Ok::<_, Infallible>(value()));
-    assert_eq!(block_on(loaded).expect("it loads").value.returned(), 1);
+    assert_eq!(block_on(loaded).expect("the load succeeds").value.returned(), 1);
 }
 
-/// Everything that takes values out.
+/// Exercises every way to remove a value.
 fn removals(cache: &Cache<Value>, mesh: &Mesh, key: &[u8], value: &Make) {
-    // A backslash takes the meaning of whatever byte the key has.
+    // Escape every byte, so that the pattern matches the key literally.
     let pattern: Vec<u8> = key.iter().flat_map(|&byte| [b'\\', byte]).collect();
     let lease = cache.lease(key);
     lease.grant(SOON).blocking().expect(NOT_REFUSED);
@@ -141,7 +140,7 @@ fn removals(cache: &Cache<Value>, mesh: &Mesh, key: &[u8], value: &Make) {
         &|| block_on(cache.invalidate(key).token()).map(drop),
         &|| match block_on(cache.invalidate(key).acked(0).into_future()) {
             Err(AckError::Publish(error)) => Err(error),
-            acks => acks.map(drop).map_err(|error| panic!("nobody is missing: {error}")),
+            acks => acks.map(drop).map_err(|error| panic!("unexpected ack error: {error}")),
         },
         &|| cache.invalidate(key).local(),
         &|| cache.invalidate_keys([key, b"none"]).blocking(),
@@ -158,7 +157,7 @@ fn removals(cache: &Cache<Value>, mesh: &Mesh, key: &[u8], value: &Make) {
         &|| mesh.invalidate_all("values").blocking(),
         &|| cache.invalidate(key).soft().blocking(),
         &|| cache.invalidate_tag("t").soft().try_now(),
-        &|| lease.revoke().blocking(), // the last: nothing is stored that hangs on it any more
+        &|| lease.revoke().blocking(), // Must be last: a revoked lease rejects further fills.
     ];
     for remove in ways {
         let tagged = EntryOptions::new().tag("t").lease(key);
@@ -170,11 +169,11 @@ fn removals(cache: &Cache<Value>, mesh: &Mesh, key: &[u8], value: &Make) {
     }
     let token = block_on(mesh.token()).expect(NOT_REFUSED);
     assert!(cache.reserve(key).fill(value()));
-    let found = block_on(cache.get_at_least(key, &token, SOON)).expect("it is its own");
+    let found = block_on(cache.get_at_least(key, &token, SOON)).expect("a local token");
     assert_eq!(found.map(Value::returned), Some(1));
 }
 
-/// A write whose source changes at once.
+/// Begins and immediately completes a write.
 fn write(cache: &Cache<Value>, key: u32, version: u32) {
     begin(cache, &key.to_le_bytes()).insert(Value { version, dropped: None });
 }
@@ -182,18 +181,18 @@ fn write(cache: &Cache<Value>, key: u32, version: u32) {
 fn cache(mesh: &Mesh, name: &str) -> Cache<Value> {
     let weigh = |key: &[u8], _: &Value| if key == b"heavy" { 1_001 } else { 1 };
     let builder = mesh.cache_builder(name).capacity(100).max_weight(1_000, weigh);
-    builder.build().expect("it is set up well")
+    builder.build().expect("a valid cache")
 }
 
-/// What the application holds as it calls, and what its values use.
+/// State shared by the application and its values' `Drop`.
 struct World {
     mesh: Mesh,
     pool: Mutex<()>,
     other: Cache<Value>,
 }
 
-/// Makes all calls that can store or drop a value, under a lock of the application's, with values that do
-/// this as they are dropped. All are, by the thread for that and in no call.
+/// Makes every call that can store or drop a value while holding an application lock, with values
+/// that run `misbehave` on drop. Asserts that all values are dropped, and only on the drop thread.
 async fn every_call(rounds: u32, misbehave: fn(&World)) {
     let mesh = start(peer("values", "only")).await;
     let other = cache(&mesh, "other");
@@ -209,13 +208,13 @@ async fn every_call(rounds: u32, misbehave: fn(&World)) {
             Value::new(1, move || {
                 let _alive = &alive;
                 let name = thread::current().name().unwrap_or("?").to_owned();
-                threads.lock().expect("nobody panics under it").insert(name);
+                threads.lock().expect("lock is not poisoned").insert(name);
                 misbehave(&world);
             })
         })
     };
     ends("every call", move || {
-        let held = world.pool.lock().expect("nobody panics under it");
+        let held = world.pool.lock().expect("lock is not poisoned");
         let values = cache(&world.mesh, "values");
         for round in 0..rounds {
             let key = round.to_le_bytes();
@@ -233,8 +232,8 @@ async fn every_call(rounds: u32, misbehave: fn(&World)) {
         drop(values);
         drop(held);
     });
-    eventually("all are dropped", || Arc::strong_count(&alive) == 1).await;
-    let threads = threads.lock().expect("nobody panics under it");
+    eventually("all values are dropped", || Arc::strong_count(&alive) == 1).await;
+    let threads = threads.lock().expect("lock is not poisoned");
     assert_eq!(threads.iter().collect::<Vec<_>>(), ["weft-drops"]);
 }
 
@@ -255,17 +254,17 @@ async fn a_value_may_take_its_time_as_it_is_dropped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_may_take_a_lock_that_the_caller_of_a_cache_holds() {
-    every_call(50, |world| drop(world.pool.lock().expect("nobody panics under it"))).await;
+    every_call(50, |world| drop(world.pool.lock().expect("lock is not poisoned"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_may_use_its_own_cache_and_others_as_it_is_dropped() {
     every_call(50, |world| {
-        // By its name: a value that held its own cache would keep it for ever.
+        // Open it by name: a value that owned a handle to its own cache would form a cycle.
         let own = cache(&world.mesh, "values");
         for cache in [&own, &world.other] {
             let value = Value { version: 2, dropped: None };
-            // In the end the mesh was left, and refuses.
+            // Writes fail once the test has left the mesh.
             match cache.begin_write("some").blocking() {
                 Ok(write) => _ = write.insert(value),
                 Err(error) => assert_eq!(error, PublishError::Closed),
@@ -302,17 +301,18 @@ async fn a_write_reaches_the_others_whatever_other_values_do_as_they_are_dropped
         let version = |key: u32| cache.with(key.to_le_bytes(), |entry| entry.value().version);
         (0..KEYS).filter(|&key| version(key) == Some(1)).count()
     };
-    eventually("no old version is left", || caches.iter().all(|cache| old(cache) == 0)).await;
-    eventually("those that panicked are counted", || {
+    eventually("no old version remains", || caches.iter().all(|cache| old(cache) == 0)).await;
+    eventually("the panics are counted", || {
         meshes[0].metrics().drop_panics == u64::from(2 * KEYS / 50)
     })
     .await;
 
-    // The last handle of a cache that the loop is using: it must not be the one that drops it.
+    // Drop the last handle of a cache that the event loop is using. The loop must not end up
+    // dropping its values.
     for _ in 0..50 {
         let cache = meshes[1].cache::<Value>("short").unwrap();
         for key in 0..100_u32 {
-            // Invalidations of the round before may still come.
+            // Invalidations from the previous round may still reject the fill.
             cache.reserve(key.to_le_bytes()).fill(Value::new(1, panics));
         }
         for key in 0..100_u32 {
@@ -321,7 +321,7 @@ async fn a_write_reaches_the_others_whatever_other_values_do_as_they_are_dropped
         drop(cache);
     }
     meshes[0].invalidate("users", KEYS.to_le_bytes()).blocking().unwrap();
-    shows(&meshes[1], "both loops go on", |status| {
+    shows(&meshes[1], "both event loops keep running", |status| {
         status.streams.iter().any(|stream| stream.applied == u64::from(KEYS) + 5_001)
     })
     .await;

@@ -1,4 +1,4 @@
-//! Executors whose wakers panic or block: the mesh's threads call them.
+//! Wakers that panic, block or drop their future when the mesh's threads call them.
 
 use std::panic::resume_unwind;
 use std::pin::Pin;
@@ -13,14 +13,14 @@ use weft::{WatchBatch, WatchFilter};
 use super::{all_see_each_other, eventually, peer, start};
 use crate::support::SOON;
 
-/// Of each call: some may be answered before they begin to wait.
+/// Repetitions of each call, since some may complete without ever waiting.
 const CALLS: usize = 20;
 
 struct Panics;
 
 impl Wake for Panics {
     fn wake(self: Arc<Self>) {
-        resume_unwind(Box::new("as an executor may that is gone"));
+        resume_unwind(Box::new("injected waker panic"));
     }
 }
 
@@ -41,7 +41,7 @@ async fn wakers_that_panic_end_no_mesh_and_keep_nobody_else_waiting() {
         waiting.push(Box::pin(async { _ = mesh.watch(WatchFilter::all()).await.next().await }));
         waiting.push(Box::pin(async { _ = mesh.wait_for(|_| false).await }));
         waiting.push(Box::pin(mesh.closed()));
-        // More than there is room for.
+        // More than the queue's capacity.
         let keys = (0..10_000_u32).map(u32::to_le_bytes);
         waiting.push(Box::pin(async { _ = users.invalidate_keys(keys).await }));
     }
@@ -51,7 +51,7 @@ async fn wakers_that_panic_end_no_mesh_and_keep_nobody_else_waiting() {
         waiting.retain_mut(|call| call.as_mut().poll(&mut context).is_pending());
         mesh.refresh().await;
     }
-    users.invalidate("key").acked(1).await.expect("the other one hears of it");
+    users.invalidate("key").acked(1).await.expect("the other peer acknowledges");
     assert!(mesh.leave().await.confirmed);
     let warnings = mesh.status().warnings;
     assert!(!warnings.iter().any(|text| text.contains("has failed")), "{warnings:?}");
@@ -59,7 +59,7 @@ async fn wakers_that_panic_end_no_mesh_and_keep_nobody_else_waiting() {
 
 type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// An executor that ends a call as soon as that could go on.
+/// A waker that drops its future when woken.
 #[derive(Default)]
 struct Ends {
     woken: AtomicBool,
@@ -68,14 +68,14 @@ struct Ends {
 
 impl Ends {
     fn take(&self) -> Option<Call> {
-        self.call.lock().expect("no one panics under it").take()
+        self.call.lock().expect("lock is not poisoned").take()
     }
 
-    /// Polls it once.
+    /// Polls `call` once, and keeps it until it is woken.
     fn begin(self: &Arc<Self>, mut call: Call) {
         let waker = Waker::from(Arc::clone(self));
         if call.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-            *self.call.lock().expect("no one panics under it") = Some(call);
+            *self.call.lock().expect("lock is not poisoned") = Some(call);
             if self.woken.load(SeqCst) {
                 drop(self.take());
             }
@@ -113,11 +113,11 @@ async fn a_waker_may_drop_the_call_that_it_wakes() {
     }
     let ended = || begun.iter().all(|each| each.call.lock().unwrap().is_none());
     users.invalidate("key").await.unwrap();
-    eventually("all were woken", ended).await;
-    timeout(SOON, mesh.refresh()).await.expect("the loop goes on");
+    eventually("all futures are woken", ended).await;
+    timeout(SOON, mesh.refresh()).await.expect("the event loop keeps running");
 }
 
-/// Holds its caller until the other end of the channel is gone.
+/// A waker that blocks until the sender of `gate` is dropped.
 struct Blocks {
     called: AtomicBool,
     gate: Mutex<mpsc::Receiver<()>>,
@@ -126,7 +126,7 @@ struct Blocks {
 impl Wake for Blocks {
     fn wake(self: Arc<Self>) {
         self.called.store(true, Relaxed);
-        let _ = self.gate.lock().expect("no one panics under it").recv();
+        let _ = self.gate.lock().expect("lock is not poisoned").recv();
     }
 }
 
@@ -150,7 +150,7 @@ async fn a_watcher_whose_waker_blocks_holds_up_neither_publishers_nor_other_peer
     for _ in 0..ROUNDS {
         for users in &users {
             let acked = timeout(SOON, users.invalidate("key").acked(1).into_future()).await;
-            acked.expect("no loop waits for the waker").expect("the other one applies it");
+            acked.expect("no event loop is blocked").expect("the other peer acknowledges");
         }
     }
     drop(open);

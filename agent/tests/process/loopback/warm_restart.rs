@@ -1,4 +1,4 @@
-//! Caches that outlive their process: what has changed meanwhile stays away, and the rest is there.
+//! Warm restart: a snapshot restores all entries except those invalidated since it was saved.
 
 use std::time::Instant;
 
@@ -37,12 +37,12 @@ async fn a_restarted_process_has_what_nobody_has_changed_meanwhile() {
     }
     assert_eq!(users.save_to(&file, &Raw).unwrap(), KEYS);
 
-    // After the file was written, but before the process ends: the file does not know.
+    // Invalidated after the snapshot but before shutdown, so the file still has the entry.
     caches[0].invalidate("0").acked(2).await.unwrap();
     let (last, seed) = (meshes.pop().unwrap(), meshes[0].status().addr.to_string());
     last.leave().await;
     drop((last, users));
-    // While it is away: by one who stays, and by one who goes too.
+    // Invalidated while the peer is down, by one peer that stays and one that leaves.
     caches[0].invalidate_keys((1..=500).map(|key: u64| key.to_string())).await.unwrap();
     caches[0].invalidate_tag("team").await.unwrap();
     caches[1].invalidate("501").acked(1).await.unwrap();
@@ -57,7 +57,7 @@ async fn a_restarted_process_has_what_nobody_has_changed_meanwhile() {
         let is_changed = key <= 501 || key % 100 == 7;
         assert_eq!(users.get(key.to_string()), (!is_changed).then_some(key), "{key}");
     }
-    // And it hears of what comes now.
+    // Later invalidations also apply to restored entries.
     caches[0].invalidate("600").acked(1).await.unwrap();
     assert_eq!(users.get("600"), None);
 }
@@ -70,14 +70,14 @@ async fn what_can_t_be_proven_is_not_restored() {
     assert!(caches[0].reserve("ann").fill(7));
     caches[0].save_to(&file, &Raw).unwrap();
 
-    // A mesh that knows nothing of the file.
+    // A mesh that was not resumed from the file.
     let seed = meshes[1].status().addr.to_string();
     let unaware = start(peer("restarts", "d").seed(&seed)).await;
     let users = unaware.cache::<u64>("users").unwrap();
     let refused = users.restore_from(&file, Raw).await;
     assert!(matches!(refused, Err(RestoreError::NotResumed)), "{refused:?}");
 
-    // One in which nobody is left who was there.
+    // A mesh in which none of the original peers remains.
     for mesh in &meshes {
         mesh.leave().await;
     }
@@ -102,7 +102,7 @@ async fn what_a_file_can_t_know_is_not_taken_from_it() {
         assert!(users.reserve(key).fill(1));
     }
     assert_eq!(users.save_to(&file, &Raw).unwrap(), 3);
-    // Here too, but of the others one alone is told.
+    // Applies locally, but reaches only one of the other peers.
     users.invalidate("targeted").only_peers(["a"]).await.unwrap();
     let (last, seed) = (meshes.pop().unwrap(), meshes[0].status().addr.to_string());
     last.leave().await;
@@ -128,7 +128,7 @@ async fn what_a_file_can_t_know_is_not_taken_from_it() {
 async fn a_cache_that_may_be_older_than_the_mesh_is_not_saved() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users");
-    // Its seed does not answer.
+    // The seed never responds.
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mesh = start(peer("restarts", "a").seed(nobody.local_addr().unwrap().to_string())).await;
     let users = mesh.cache::<u64>("users").unwrap();
@@ -137,9 +137,9 @@ async fn a_cache_that_may_be_older_than_the_mesh_is_not_saved() {
     assert!(!file.exists());
 }
 
-/// Prints how long a large cache takes to be saved and restored, and which part of the hits it has then.
+/// Prints the time to save and restore a large cache, and the number of hits afterwards.
 #[tokio::test]
-#[ignore = "a measurement: run it in a release build, with --nocapture"]
+#[ignore = "benchmark; run it in a release build, with --nocapture"]
 async fn a_restart_is_measured() {
     const ENTRIES: u64 = 1_000_000;
     const CHANGED: u64 = 10_000;

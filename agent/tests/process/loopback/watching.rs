@@ -1,4 +1,4 @@
-//! Watchers: keys and messages of every length, slow ones, and going on at another peer.
+//! Watchers: long keys and messages, slow consumers and resuming on another peer.
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::net::UnixStream;
@@ -14,12 +14,12 @@ use crate::support::{SOON, loopback_mesh, publish};
 
 async fn next(watch: &mut Watch) -> WatchEvent {
     let event = tokio::time::timeout(SOON, watch.next()).await;
-    event.expect("an event within the deadline").expect("the mesh is not left")
+    event.expect("an event within the deadline").expect("mesh is running")
 }
 
-/// Bytes that no compression shortens.
+/// Returns incompressible bytes.
 fn noise(len: usize) -> Vec<u8> {
-    let mut state = u32::try_from(len).expect("short");
+    let mut state = u32::try_from(len).expect("fits in u32");
     let step = |_| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         state.to_be_bytes()[0]
@@ -49,7 +49,7 @@ async fn keys_of_64_kib_arrive_whole_at_a_watcher_and_longer_ones_are_refused() 
         let WatchEvent::Applied(applied) = next(&mut watch).await else { panic!("not applied") };
         assert_eq!((applied.origin.as_str(), applied.seq), ("publisher", seq));
         assert_eq!((applied.kind, applied.local), (RecordKind::Key, false));
-        assert!(applied.key.as_ref() == Some(key), "key {seq} is another");
+        assert!(applied.key.as_ref() == Some(key), "key {seq} differs");
     }
 }
 
@@ -76,7 +76,7 @@ async fn a_message_reaches_those_who_watch_its_key_and_no_cache() {
         for says in [b"shipped", &*longest] {
             let WatchEvent::Applied(told) = next(watch).await else { panic!("not applied") };
             assert_eq!((told.kind, told.key.as_deref()), (RecordKind::Message, Some(&b"42"[..])));
-            assert!(told.message.as_deref() == Some(says), "it says something else");
+            assert!(told.message.as_deref() == Some(says), "the message differs");
         }
     }
     assert_eq!(orders.each_ref().map(|orders| orders.get("42")), [Some(1); 2]);
@@ -90,27 +90,27 @@ async fn a_watcher_that_does_not_read_misses_nothing_that_is_in_the_log() {
     let mut batches = mesh.watch_batches();
     for n in 1..=BATCHES {
         mesh.invalidate("users", n.to_le_bytes()).await.unwrap();
-        // The record is numbered and told before the next one is published.
+        // Make each record a batch of its own.
         mesh.refresh().await;
     }
     for seq in 1..=BATCHES {
         let WatchEvent::Applied(told) = next(&mut watch).await else { panic!("not applied") };
         assert_eq!(told.seq, seq);
     }
-    // As they come there are only the last ones, and how many it missed.
+    // A batch watcher gets only the number of missed batches, followed by the latest ones.
     let Some(WatchBatch::Lagged(missed)) = batches.next().await else {
         panic!("nothing was missed");
     };
     for seq in missed + 1..=BATCHES {
         let batch = tokio::time::timeout(SOON, batches.next()).await.unwrap();
         let Some(WatchBatch::Applied(batch)) = batch else { panic!("{batch:?}") };
-        assert_eq!(batch.first_seq, seq, "they follow without a gap");
+        assert_eq!(batch.first_seq, seq, "batches are contiguous");
     }
     mesh.invalidate("users", "one more").await.unwrap();
-    let WatchEvent::Applied(last) = next(&mut watch).await else { panic!("it goes on") };
+    let WatchEvent::Applied(last) = next(&mut watch).await else { panic!("not applied") };
     assert_eq!(last.seq, BATCHES + 1);
-    // Once more, from a number on.
-    let cursor = watch.cursor().expect("it has begun").clone().with(last.peer, last.boot, 50);
+    // Replay from an earlier sequence number.
+    let cursor = watch.cursor().expect("a cursor").clone().with(last.peer, last.boot, 50);
     let mut again = mesh.watch(WatchFilter::all().after(cursor)).await;
     let WatchEvent::Applied(told) = next(&mut again).await else { panic!("not applied") };
     assert_eq!(told.seq, 51);
@@ -143,23 +143,24 @@ async fn of_two_thousand_watchers_of_a_key_each_none_misses_anything() {
     watchers.join_all().await;
 }
 
-/// Reads server-sent events, as a browser does.
+/// A reader of server-sent events that behaves like a browser.
 struct Events {
     lines: BufReader<UnixStream>,
-    /// Numbers of records that came after the last id.
+    /// Sequence numbers received since the last event ID.
     unsure: Vec<u64>,
 }
 
 impl Events {
-    /// Waits until the agent says hello: what is published from then on is told.
+    /// Opens the stream. Everything published after the agent's hello event is delivered.
     fn open(agent: &Agent, last_id: &str) -> Self {
         let headers = format!("Accept: text/event-stream\r\nLast-Event-ID: {last_id}\r\n");
-        let lines = agent.stream("/v1/watch?namespace=users", &headers).expect("it answers");
+        let lines =
+            agent.stream("/v1/watch?namespace=users", &headers).expect("the agent responds");
         Self { lines, unsure: Vec::new() }
     }
 
-    /// Reads up to the next id; false at the end of the stream. Of what came after the last id, a
-    /// reader that comes back is told again.
+    /// Reads up to the next event ID, and returns `false` at the end of the stream. Records after
+    /// the last ID are not committed to `received`, because a reconnect delivers them again.
     fn read(&mut self, told: &mut Vec<u64>, last_id: &mut String) -> bool {
         let mut line = String::new();
         while self.lines.read_line(&mut line).is_ok_and(|read| read > 0) {
@@ -186,19 +187,19 @@ fn a_watcher_whose_agent_was_killed_goes_on_at_another_one_and_misses_nothing() 
     let mut agents = loopback_mesh(&["a", "b", "c"]);
     let (mut told, mut last_id) = (Vec::new(), String::new());
     let mut events = Events::open(&agents[1], "");
-    assert!(events.read(&mut told, &mut last_id), "it says hello");
+    assert!(events.read(&mut told, &mut last_id), "the hello event arrives");
     let watched = agents.remove(1);
     std::thread::scope(|scope| {
         let publisher = &agents[0];
         scope.spawn(move || (0..PARTS).for_each(|_| publish(publisher, "key", PART)));
         while told.len() < PARTS * PART / 4 {
-            assert!(events.read(&mut told, &mut last_id), "it goes on");
+            assert!(events.read(&mut told, &mut last_id), "the stream stays open");
         }
         watched.kill();
         while events.read(&mut told, &mut last_id) {}
         let mut events = Events::open(&agents[1], &last_id);
         while told.len() < PARTS * PART {
-            assert!(events.read(&mut told, &mut last_id), "it goes on");
+            assert!(events.read(&mut told, &mut last_id), "the stream stays open");
         }
     });
     assert!(told.iter().copied().eq(1..=(PARTS * PART) as u64), "{told:?}");

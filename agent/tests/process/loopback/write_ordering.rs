@@ -1,5 +1,5 @@
-//! Writers on several meshes, whose commits the source takes in another order than their writes end
-//! in: whatever the order, no cache is left with an older value.
+//! Concurrent writes on several peers that finish in a different order than the source committed
+//! them. No cache may end up with an outdated value.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -33,7 +33,7 @@ async fn a_writer_that_was_held_up_after_its_commit_leaves_no_older_value_behind
     };
     let caches: Vec<Cache<u32>> = meshes.iter().map(bounded).collect();
     let held_up = caches[0].begin_write("ann").await.unwrap();
-    // The source takes 1 from a, which then hears nothing for a while, and 2 from b.
+    // The source commits 1 from a, whose response is delayed, and then 2 from b.
     let written = caches[1].write_through("ann", async || Ok::<_, PublishError>(2)).await;
     assert_eq!((written, caches[1].get("ann")), (Ok(2), Some(2)));
     let token = meshes[1].token().await.unwrap();
@@ -42,15 +42,15 @@ async fn a_writer_that_was_held_up_after_its_commit_leaves_no_older_value_behind
     assert_eq!(caches[0].get("ann"), None, "the source holds 2");
     assert_eq!(caches[0].get_at_least("ann", &token, SOON).await, Ok(None), "the source holds 2");
     applies(&meshes[1], "a", 1).await;
-    assert_eq!(caches[1].get("ann"), None, "b can't know whose was the last");
+    assert_eq!(caches[1].get("ann"), None, "b cannot tell which commit was last");
 }
 
-/// Writers of few keys, whose commits take some milliseconds to be answered.
+/// Writes to 16 keys at random. Each commit takes a few milliseconds to return.
 async fn storm(cache: Cache<u32>, source: Arc<Vec<AtomicU32>>, mut dice: u32, writes: u32) {
     for _ in 0..writes {
         dice = dice.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         let key = dice >> 16 & 15;
-        let write = cache.begin_write(key.to_le_bytes()).await.expect("there is room, or soon");
+        let write = cache.begin_write(key.to_le_bytes()).await.expect("begin the write");
         let value = source[key as usize].fetch_add(1, SeqCst) + 1;
         tokio::time::sleep(Duration::from_micros(u64::from(dice >> 20))).await;
         write.insert(value);
@@ -94,9 +94,9 @@ async fn leaving_waits_for_no_write_that_does_not_end() {
     let endless = cache.begin_write("ann").await.unwrap();
     cache.invalidate("bob").await.unwrap();
     let report = meshes[0].leave().await;
-    assert!(report.confirmed, "what was published is: {report:?}");
+    assert!(report.confirmed, "published records are confirmed: {report:?}");
     assert_eq!(report.writes_under_way, 1);
     assert_eq!(endless.insert(1), Written::Unpublished);
-    assert_eq!(cache.get("ann"), None, "nobody would tell of changes to come");
+    assert_eq!(cache.get("ann"), None, "nothing is cached after leaving");
     assert_eq!(cache.begin_write("ann").await.unwrap_err(), PublishError::Closed);
 }

@@ -1,13 +1,12 @@
-//! Networks of hosts that are network namespaces on a bridge, with faults on demand.
+//! Virtual networks with fault injection, built from network namespaces on a bridge.
 //!
-//! In: how many hosts. Out: a [`Net`] whose hosts run commands, and which can lose packets and be
-//! partitioned. Needs root and the tools of iproute2 and iptables, and fails with what to install
-//! when they are missing. Everything is named after the test process, is removed when the guard is
-//! dropped, and what a killed process left behind is removed by the next one. Addresses are private
-//! to the namespaces: nothing here touches the machine's own interfaces.
+//! A [`Net`] runs commands on its hosts, and can drop packets or be partitioned. It needs root,
+//! iproute2 and iptables, and panics with installation instructions if they are missing. Namespaces
+//! are named after the test process and removed on drop; those of a killed process are removed by
+//! the next one. The machine's own interfaces are never touched.
 //!
-//! The bridge lives in a namespace of its own, so the machine's firewall rules for bridged packets
-//! do not apply to it, and several test processes do not see one another.
+//! The bridge has its own namespace, so the machine's firewall rules for bridged packets do not
+//! apply, and concurrent test processes are isolated from each other.
 
 pub(crate) mod tap;
 pub(crate) mod wan;
@@ -20,59 +19,56 @@ use std::path::Path;
 use std::process::{self, Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Names of everything begin so; then the process, the net, the part.
+/// Prefix of all namespace names. The process ID, network number and host follow.
 const PREFIX: &str = "wf";
-/// Hosts fill one /24 and a test of 20 is already slow to build.
+/// All hosts share one /24, and a network of 20 is already slow to build.
 pub(crate) const HOSTS_MAX: usize = 64;
-/// Rules of ours carry this, so that healing removes them and no others.
+/// Comments that tag iptables rules, so that each fault can be removed separately.
 const PARTITION: &str = "weft-partition";
 const LOSS: &str = "weft-loss";
 const LONG: &str = "weft-long";
 
-/// Hosts on one bridge. Dropping it removes them with all that runs in them.
+/// Hosts on one bridge. Dropping it removes them and kills their processes.
 #[derive(Debug)]
 pub(crate) struct Net {
     tag: String,
     hosts: Vec<Host>,
 }
 
-/// One host: a namespace with a loopback and one interface.
+/// A network namespace with a loopback device and one interface.
 #[derive(Debug)]
 pub(crate) struct Host {
     namespace: String,
-    /// Its address on the bridge.
+    /// Address on the bridge.
     pub(crate) ip: Ipv4Addr,
 }
 
-/// Which packets a partition stops.
+/// The directions in which a partition drops packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cut {
-    /// In both directions.
     Both,
-    /// From the first group to the second; the second is still heard.
+    /// Only from the first group to the second.
     FirstToSecond,
 }
 
 impl Net {
-    /// Builds `count` hosts, 10.77.0.1 and up.
+    /// Creates `count` hosts, with addresses from 10.77.0.1.
     ///
-    /// # Panics
-    /// When it is not root, when a tool is missing (the message says what to install), or when the
-    /// kernel refuses.
+    /// Panics if privileges or tools are missing, or if the kernel rejects a step.
     pub(crate) fn new(count: usize) -> Self {
         assert!((1..=HOSTS_MAX).contains(&count), "1 to {HOSTS_MAX} hosts, not {count}");
         demand_tools();
         remove_leftovers();
         static NETS: AtomicU32 = AtomicU32::new(0);
-        // Relaxed: only needs to differ from the others.
+        // Relaxed: the number only has to be unique.
         let number = NETS.fetch_add(1, Ordering::Relaxed);
         let tag = format!("{PREFIX}{}-{number}", process::id());
-        // From here on the guard cleans up, also when a step below fails.
+        // From here on, `Drop` cleans up even if a later step panics.
         let mut net = Self { tag, hosts: Vec::new() };
         let switch = net.switch();
         ip(&["netns", "add", &switch]);
         ip(&["-n", &switch, "link", "add", "br0", "type", "bridge", "stp_state", "0"]);
-        // Without a querier, snooping would drop groups that nobody has asked about lately.
+        // Without an IGMP querier, snooping would time out group memberships.
         ip(&["-n", &switch, "link", "set", "br0", "type", "bridge", "mcast_snooping", "0"]);
         ip(&["-n", &switch, "link", "set", "br0", "up"]);
         for n in 0..count {
@@ -88,7 +84,7 @@ impl Net {
 
     fn add_host(&self, switch: &str, n: usize) -> Host {
         let namespace = format!("{}-h{n}", self.tag);
-        let last = u8::try_from(n + 1).expect("invariant: HOSTS_MAX fits");
+        let last = u8::try_from(n + 1).expect("HOSTS_MAX fits in a byte");
         let host = Host { namespace, ip: Ipv4Addr::new(10, 77, 0, last) };
         ip(&["netns", "add", &host.namespace]);
         ip(&["-n", &host.namespace, "link", "set", "lo", "up"]);
@@ -96,26 +92,25 @@ impl Net {
         host
     }
 
-    /// Takes a host's interface away and gives it another one with the same name and address, as happens to
-    /// a container that is moved to another network and back.
+    /// Replaces a host's interface with a new one of the same name and address, as happens when a
+    /// container is moved to another network and back.
     pub(crate) fn replace_link(&self, host: usize) {
         ip(&["-n", &self.hosts[host].namespace, "link", "delete", "eth0"]);
         self.hosts[host].plug_in(&self.switch(), host);
     }
 
-    /// The hosts, in order.
     pub(crate) fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    /// Loses this part of the UDP packets that arrive at each host, independently.
+    /// Randomly drops `percent` of the inbound UDP packets at each host.
     pub(crate) fn drop_random(&self, percent: u8) {
         for host in &self.hosts {
             host.drop_random(percent);
         }
     }
 
-    /// Cuts packets between two groups of hosts, given by number. Adds to what is cut already.
+    /// Drops packets between two groups of hosts, given by index. Existing partitions remain.
     pub(crate) fn partition(&self, first: &[usize], second: &[usize], cut: Cut) {
         let forbid = |from: usize, to: usize| {
             let from = self.hosts[from].ip.to_string();
@@ -142,14 +137,14 @@ impl Net {
         }
     }
 
-    /// Lets the switch's port to a host carry so many bytes of IP, either way. Longer packets vanish,
-    /// and nobody is told; hosts must not leave it to the switch to split them.
+    /// Sets the MTU of a host's switch port. Larger packets are dropped silently in both
+    /// directions. Hosts must call [`Host::disable_gso`] first.
     pub(crate) fn set_port_mtu(&self, host: usize, bytes: u32) {
         let port = format!("p{host}");
         ip(&["-n", &self.switch(), "link", "set", &port, "mtu", &bytes.to_string()]);
     }
 
-    /// Ends all partitions; losses stay.
+    /// Heals all partitions. Random packet loss continues.
     pub(crate) fn heal(&self) {
         for host in &self.hosts {
             host.remove_rules(PARTITION);
@@ -167,7 +162,7 @@ impl Drop for Net {
 }
 
 impl Host {
-    /// Gives it an interface on port `n` of the switch.
+    /// Creates the host's interface and connects it to port `n` of the switch.
     fn plug_in(&self, switch: &str, n: usize) {
         let (name, port) = (self.namespace.as_str(), format!("p{n}"));
         ip(&[
@@ -181,26 +176,26 @@ impl Host {
         ip(&["-n", name, "route", "add", "224.0.0.0/4", "dev", "eth0"]);
     }
 
-    /// A command that runs on this host.
+    /// Returns a command that runs on this host.
     pub(crate) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace]).arg(program);
         command
     }
 
-    /// An address on this host.
+    /// Returns the socket address of `port` on this host.
     pub(crate) fn addr(&self, port: u16) -> SocketAddr {
         SocketAddr::from((self.ip, port))
     }
 
-    /// Its namespace's name, for `ip netns exec`.
+    /// Returns the name of the namespace, for `ip netns exec`.
     pub(crate) fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// Loses this part of the UDP packets that arrive; 0 ends it.
+    /// Randomly drops `percent` of the inbound UDP packets. Zero removes the fault.
     pub(crate) fn drop_random(&self, percent: u8) {
-        assert!(percent <= 100, "{percent} % is too much");
+        assert!(percent <= 100, "invalid percentage: {percent}");
         self.remove_rules(LOSS);
         if percent == 0 {
             return;
@@ -226,7 +221,7 @@ impl Host {
         ]);
     }
 
-    /// Gives it another address in place of its own, as a new lease does; returns that.
+    /// Replaces the host's address, as a new DHCP lease would, and returns the new one.
     pub(crate) fn readdress(&self, last: u8) -> Ipv4Addr {
         let address = Ipv4Addr::new(10, 77, 0, last);
         ip(&["-n", &self.namespace, "address", "flush", "dev", "eth0"]);
@@ -235,8 +230,8 @@ impl Host {
         address
     }
 
-    /// Adds an interface that leads nowhere, with the default route: the address here is the one that the
-    /// host seems to have.
+    /// Points the default route at a new, unconnected interface. Returns that interface's address,
+    /// which the host then appears to have.
     pub(crate) fn add_detour(&self) -> Ipv4Addr {
         let name = self.namespace.as_str();
         ip(&["-n", name, "link", "add", "eth1", "type", "veth", "peer", "name", "eth1-end"]);
@@ -255,7 +250,7 @@ impl Host {
         address
     }
 
-    /// Drops UDP packets that arrive with more bytes of IP than this.
+    /// Drops inbound UDP packets whose IP length exceeds `bytes`.
     pub(crate) fn drop_longer_than(&self, bytes: u32) {
         let longer = format!("{}:65535", bytes + 1);
         let which = ["-A", "INPUT", "-p", "udp", "-m", "length", "--length", &longer];
@@ -263,31 +258,31 @@ impl Host {
         self.iptables(&[&which[..], &rule].concat());
     }
 
-    /// Ends [`Host::drop_longer_than`].
+    /// Undoes [`Host::drop_longer_than`].
     pub(crate) fn drop_none(&self) {
         self.remove_rules(LONG);
     }
 
-    /// Has the interface carry so many bytes of IP. What is longer is refused, as on real ones.
+    /// Sets the interface's MTU. Larger packets are rejected, as on a physical interface.
     pub(crate) fn set_mtu(&self, bytes: u32) {
         self.forbid_splitting();
         ip(&["-n", &self.namespace, "link", "set", "eth0", "mtu", &bytes.to_string()]);
     }
 
-    /// Has the host split runs of datagrams itself: between namespaces they would pass whole, whatever
-    /// the path carries.
+    /// Disables segmentation offload. Unsegmented runs of datagrams would cross namespaces
+    /// regardless of the path MTU.
     pub(crate) fn forbid_splitting(&self) {
         ip(&["-n", &self.namespace, "link", "set", "eth0", "gso_max_segs", "1"]);
     }
 
-    /// Takes the interface down or up, as pulling the cable does.
+    /// Brings the interface up or down, like plugging in or pulling the cable.
     pub(crate) fn link(&self, up: bool) {
         let state = if up { "up" } else { "down" };
         ip(&["-n", &self.namespace, "link", "set", "eth0", state]);
     }
 
-    /// Lets no more than this out, from now on; what is above it waits in the queue of the
-    /// interface, and is charged to its sender's send buffer.
+    /// Limits the outbound rate. Excess packets wait in the interface's queue and count against
+    /// their socket's send buffer.
     pub(crate) fn slow_down(&self, kilobits_per_second: u32) {
         let rate = format!("{kilobits_per_second}kbit");
         let queue = ["root", "tbf", "rate", &rate, "burst", "1600", "limit", "10000000"];
@@ -296,7 +291,7 @@ impl Host {
 
     fn iptables(&self, args: &[&str]) -> String {
         let mut command = self.command("iptables");
-        // Waits for the lock that all iptables of the machine share.
+        // `-w` waits for the machine-wide iptables lock.
         run(command.args(["-w", "10"]).args(args))
     }
 
@@ -309,20 +304,20 @@ impl Host {
     }
 }
 
-/// Runs something in a namespace; sockets stay in the one they were made in, and so do threads.
+/// Runs a closure in a network namespace. Sockets and threads that it creates stay there.
 pub(crate) fn inside<T: Send>(
     namespace: &str,
     run: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
     let namespace = File::open(format!("/run/netns/{namespace}"))?;
     let enter = || {
-        // SAFETY: a plain system call on a file that is open; it changes this thread only.
+        // SAFETY: the descriptor is open, and `setns` affects only the calling thread.
         if unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) } != 0 {
             return Err(io::Error::last_os_error());
         }
         run()
     };
-    // A thread that changes its namespace is of no other use, so one is made for it.
+    // Use a temporary thread, so that the caller stays in its own namespace.
     let ended = std::thread::scope(|scope| scope.spawn(enter).join());
     ended.map_err(|_| io::Error::other("the thread panicked"))?
 }
@@ -341,7 +336,7 @@ fn complaint(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim().to_owned()
 }
 
-/// Fails, and says what to do, when the tests cannot run here. They never pass by not running.
+/// Panics with instructions if the tests cannot run here, so that they are never silently skipped.
 fn demand_tools() {
     let missing: Vec<&str> = [("ip", "iproute2"), ("tc", "iproute2"), ("iptables", "iptables")]
         .into_iter()
@@ -349,7 +344,7 @@ fn demand_tools() {
         .map(|(_, package)| package)
         .collect();
     assert!(missing.is_empty(), "missing tools: apt-get install -y {}", missing.join(" "));
-    // Asks for what is needed instead of for the user's number: root in a container may lack it.
+    // Probe the capability instead of checking the user ID: root in a container may lack it.
     let probe = format!("{PREFIX}{}-probe", process::id());
     let output = Command::new("ip").args(["netns", "add", &probe]).output().expect("ip was found");
     assert!(
@@ -360,20 +355,22 @@ fn demand_tools() {
     remove(&probe);
 }
 
-/// Removes a namespace and ends what runs in it. Quiet: it also cleans up after failures.
+/// Removes a namespace and kills its processes. Ignores errors, because it also runs after
+/// failures.
 fn remove(namespace: &str) {
     if let Ok(output) = Command::new("ip").args(["netns", "pids", namespace]).output() {
         let pids = String::from_utf8_lossy(&output.stdout).into_owned();
         for pid in pids.split_whitespace().filter_map(|pid| pid.parse().ok()) {
-            // SAFETY: a plain system call; the process runs in a namespace that we made.
+            // SAFETY: `kill` takes no pointers, and the process runs in a namespace created by a
+            // test.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
     }
-    // Interfaces go with their namespace.
+    // Deleting a namespace also deletes its interfaces.
     let _ = Command::new("ip").args(["netns", "delete", namespace]).output();
 }
 
-/// Removes namespaces of test processes that are gone.
+/// Removes the namespaces of test processes that have exited.
 fn remove_leftovers() {
     let list = ip(&["netns", "list"]);
     for namespace in list.lines().filter_map(|line| line.split_whitespace().next()) {

@@ -1,7 +1,8 @@
-//! Records all that crosses a net's bridge, and speaks from its hosts.
+//! Packet capture on the bridge of a [`Net`], and packet injection from its hosts.
 //!
-//! In: a [`Net`]. Out: the payload of every UDP datagram, in order; some more than once, since each
-//! crosses several ports of the bridge. What the kernel joined for segmentation is left joined.
+//! A capture holds the payload of every UDP datagram, in order. A datagram can appear more than
+//! once, because it crosses several bridge ports. Datagrams coalesced for segmentation offload are
+//! not split.
 
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -12,48 +13,46 @@ use std::thread::JoinHandle;
 
 use super::{Host, Net, inside};
 
-/// Bytes of the tap's buffer in the kernel: some seconds of what a test sends.
+/// Size of the kernel's capture buffer, enough for several seconds of test traffic.
 const BUFFER_BYTES: libc::c_int = 64 << 20;
-/// A frame that the kernel joined is not longer.
+/// Upper bound on the size of a coalesced frame.
 const FRAME_BYTES_MAX: usize = 70_000;
-/// Ethernet and the least of IPv4.
+/// Size of an Ethernet header.
 const ETHERNET_BYTES: usize = 14;
 
-/// A recording that goes on until it is stopped.
+/// A running packet capture.
 pub(crate) struct Tap {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Vec<Vec<u8>>>,
 }
 
 impl Tap {
-    /// Begins to record.
     pub(crate) fn start(net: &Net) -> Self {
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
-        let socket = inside(&net.switch(), packet_socket).expect("root may listen to packets");
+        let socket = inside(&net.switch(), packet_socket).expect("open a packet socket");
         let thread = std::thread::spawn(move || record(&socket, &stopped));
         Self { stop, thread }
     }
 
-    /// Ends the recording.
+    /// Stops the capture and returns the payloads.
     ///
-    /// # Panics
-    /// When the kernel had to leave packets out.
+    /// Panics if the kernel dropped packets from the capture.
     pub(crate) fn stop(self) -> Vec<Vec<u8>> {
-        // Relaxed: the thread looks at nothing else that this one wrote.
+        // Relaxed: the flag publishes no other data.
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the tap does not panic")
+        self.thread.join().expect("capture thread does not panic")
     }
 }
 
-/// A socket on a host, on any port.
+/// Binds a UDP socket to a free port on `host`.
 pub(crate) fn socket_on(host: &Host) -> UdpSocket {
     let bind = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
-    inside(host.namespace(), bind).expect("the host has free ports")
+    inside(host.namespace(), bind).expect("bind a socket")
 }
 
-/// Sends packets to where the socket is connected to, in one call; how many went out. A full send
-/// buffer loses the rest.
+/// Sends `packets` on a connected socket in one system call and returns the number sent. The rest
+/// are dropped if the send buffer fills up.
 pub(crate) fn volley(socket: &UdpSocket, packets: &[Vec<u8>]) -> u32 {
     let mut parts: Vec<libc::iovec> = packets
         .iter()
@@ -65,29 +64,29 @@ pub(crate) fn volley(socket: &UdpSocket, packets: &[Vec<u8>]) -> u32 {
     let mut messages: Vec<libc::mmsghdr> = parts
         .iter_mut()
         .map(|part| {
-            // SAFETY: all zeros is a message without address, content or flags.
+            // SAFETY: all zeros is a valid `mmsghdr`, with no address, data or flags.
             let mut message: libc::mmsghdr = unsafe { std::mem::zeroed() };
             message.msg_hdr.msg_iov = part;
             message.msg_hdr.msg_iovlen = 1;
             message
         })
         .collect();
-    let count = u32::try_from(messages.len()).expect("a volley is small");
-    // SAFETY: messages, parts and packets live through the call, which only reads the packets.
+    let count = u32::try_from(messages.len()).expect("count fits in u32");
+    // SAFETY: `messages`, `iovecs` and `packets` outlive the call, which only reads `packets`.
     let sent = unsafe { libc::sendmmsg(socket.as_raw_fd(), messages.as_mut_ptr(), count, 0) };
     u32::try_from(sent).unwrap_or(0)
 }
 
-/// A socket that gets every frame of its namespace, before the bridge takes it away.
+/// Opens a socket that receives every frame in its namespace, before the bridge consumes it.
 fn packet_socket() -> io::Result<OwnedFd> {
     let protocol = libc::c_int::from(u16::to_be(libc::ETH_P_ALL as u16));
-    // SAFETY: a plain system call.
+    // SAFETY: `socket` takes no pointers.
     let fd =
         unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, protocol) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the call above gave it to us and to nobody else.
+    // SAFETY: the descriptor was just created and has no other owner.
     let socket = unsafe { OwnedFd::from_raw_fd(fd) };
     let wait = libc::timeval { tv_sec: 0, tv_usec: 50_000 };
     option(&socket, libc::SO_RCVBUFFORCE, &BUFFER_BYTES)?;
@@ -96,8 +95,8 @@ fn packet_socket() -> io::Result<OwnedFd> {
 }
 
 fn option<T>(socket: &OwnedFd, name: libc::c_int, value: &T) -> io::Result<()> {
-    let length = libc::socklen_t::try_from(size_of::<T>()).expect("a few bytes");
-    // SAFETY: `value` lives through the call and has `length` bytes.
+    let length = libc::socklen_t::try_from(size_of::<T>()).expect("size fits in socklen_t");
+    // SAFETY: `value` outlives the call and is `length` bytes long.
     let result = unsafe {
         let value = std::ptr::from_ref(value).cast();
         libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, name, value, length)
@@ -108,9 +107,9 @@ fn option<T>(socket: &OwnedFd, name: libc::c_int, value: &T) -> io::Result<()> {
 fn record(socket: &OwnedFd, stopped: &AtomicBool) -> Vec<Vec<u8>> {
     let mut payloads = Vec::new();
     let mut frame = vec![0_u8; FRAME_BYTES_MAX];
-    // What is in the buffer when the recording ends still belongs to it.
+    // After `stop`, keep reading until the kernel's buffer is empty.
     loop {
-        // SAFETY: the buffer is ours and as long as it is said to be.
+        // SAFETY: `frame` is valid for writes of `frame.len()` bytes.
         let got =
             unsafe { libc::recv(socket.as_raw_fd(), frame.as_mut_ptr().cast(), frame.len(), 0) };
         match usize::try_from(got) {
@@ -120,16 +119,17 @@ fn record(socket: &OwnedFd, stopped: &AtomicBool) -> Vec<Vec<u8>> {
             Err(_) => {}
         }
     }
-    assert_eq!(left_out(socket), 0, "packets that the kernel had no room for");
+    assert_eq!(left_out(socket), 0, "the capture buffer overflowed");
     payloads
 }
 
-/// How many packets found no room in the buffer.
+/// Returns the number of packets dropped because the capture buffer was full.
 fn left_out(socket: &OwnedFd) -> u32 {
     // `struct tpacket_stats`: packets, drops.
     let mut stats = [0_u32; 2];
-    let mut length = libc::socklen_t::try_from(size_of_val(&stats)).expect("eight bytes");
-    // SAFETY: `stats` has `length` bytes and lives through the call.
+    let mut length =
+        libc::socklen_t::try_from(size_of_val(&stats)).expect("size fits in socklen_t");
+    // SAFETY: `stats` outlives the call and is `length` bytes long.
     let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),

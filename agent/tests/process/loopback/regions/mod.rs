@@ -1,4 +1,4 @@
-//! Two regions, each a mesh of its own, with gateways between them.
+//! Regions that are separate meshes, connected by gateways.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -24,13 +24,14 @@ mod replicated;
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-/// For so long a gateway can't go on for another one: calendars may differ by as much.
+/// How long a new gateway cannot take over from another one, because wall clocks may differ by that
+/// much.
 const YOUNG: Duration = Duration::from_secs(12);
 
-/// A region of three: two can be gateways, and the last one is a peer as any.
+/// A region of three peers. The first two can be gateways, and the last is an ordinary peer.
 struct Region {
     meshes: Vec<Mesh>,
-    /// Of the last one.
+    /// Caches of the last peer.
     users: Cache<u64>,
     local: Cache<u64>,
 }
@@ -64,10 +65,10 @@ async fn dials(mesh: &Mesh, other: &str, gateways: &[Gateway]) -> Gateway {
     let gateway = Gateway::builder(mesh).carry(["users"]).link(other, key());
     let addrs = gateways.iter().filter_map(Gateway::addr);
     let gateway = addrs.fold(gateway, |gateway, addr| gateway.dial(other, addr.to_string()));
-    gateway.start().await.expect("it starts")
+    gateway.start().await.expect("start the gateway")
 }
 
-/// Waits until each side has one that imports.
+/// Waits until one of `gateways` imports.
 async fn linked(gateways: &[&Gateway]) {
     eventually("a gateway imports", || {
         gateways.iter().any(|gateway| gateway.status().regions.iter().any(|region| region.imports))
@@ -75,25 +76,25 @@ async fn linked(gateways: &[&Gateway]) {
     .await;
 }
 
-/// Fills a key, and has another region invalidate it: waits until it is gone.
+/// Caches `key` in `to`, invalidates it in `from` and waits until it is removed.
 async fn reaches(from: &Region, to: &Region, key: u64) {
     assert!(to.users.reserve(key.to_le_bytes()).fill(key));
     from.users.invalidate(key.to_le_bytes()).await.expect("published");
-    eventually("it is gone in the other region", || to.users.get(key.to_le_bytes()).is_none())
+    eventually("the key is invalidated remotely", || to.users.get(key.to_le_bytes()).is_none())
         .await;
 }
 
 #[tokio::test]
 async fn what_is_written_in_one_region_is_dropped_in_the_other_whichever_gateway_is_gone() {
     let (eu, us) = (region("eu").await, region("us").await);
-    assert_eq!(eu.meshes[0].members().len(), 3, "they are meshes of their own");
+    assert_eq!(eu.meshes[0].members().len(), 3, "each region is a separate mesh");
     let mut there = vec![listens(&us.meshes[0], "eu").await, listens(&us.meshes[1], "eu").await];
     let mut here =
         vec![dials(&eu.meshes[0], "us", &there).await, dials(&eu.meshes[1], "us", &there).await];
     linked(&here.iter().collect::<Vec<_>>()).await;
     linked(&there.iter().collect::<Vec<_>>()).await;
-    // The first thing that crosses is that nothing before it is known.
-    eventually("both have begun", || {
+    // A link starts with a flush, because earlier history is unknown.
+    eventually("both sides have done the initial flush", || {
         let cleared =
             |gateways: &[Gateway]| gateways.iter().any(|gateway| gateway.status().cleared > 0);
         cleared(&here) && cleared(&there)
@@ -105,20 +106,20 @@ async fn what_is_written_in_one_region_is_dropped_in_the_other_whichever_gateway
     let Some(WatchEvent::Applied(applied)) = watch.next().await else { panic!("a record") };
     assert_eq!(applied.kind, RecordKind::Key);
 
-    // What no gateway carries stays where it is.
+    // Namespaces that no gateway forwards stay local.
     assert!(us.local.reserve("k").fill(1));
     eu.local.invalidate("k").await.expect("published");
-    // And what is not meant for the other region, too.
+    // So do invalidations that target other regions.
     assert!(us.users.reserve("k").fill(1));
     eu.users.invalidate("k").only_regions([""; 0]).await.expect("published");
     eu.users.invalidate("k").only_regions(["ap"]).await.expect("published");
     reaches(&eu, &us, 3).await;
     assert_eq!((us.local.get("k"), us.users.get("k")), (Some(1), Some(1)));
     eu.users.invalidate("k").only_regions(["ap", "us"]).await.expect("published");
-    eventually("it was meant for it", || us.users.get("k").is_none()).await;
+    eventually("the targeted region applies it", || us.users.get("k").is_none()).await;
 
-    // One gateway after another goes, on each side, while records are published. The next one goes on where it was: what nobody has
-    // changed stays.
+    // Each side in turn loses its importer while records are published. The next gateway resumes
+    // from the same position, so unchanged keys stay cached.
     for side in [&eu, &us] {
         assert!(side.users.reserve("kept").fill(1));
     }
@@ -136,7 +137,7 @@ async fn what_is_written_in_one_region_is_dropped_in_the_other_whichever_gateway
             eu.users.invalidate(key.to_le_bytes()).await.expect("published");
             us.users.invalidate((key + 50).to_le_bytes()).await.expect("published");
         }
-        eventually(&format!("{gone} has lost a gateway, and nothing else"), || {
+        eventually(&format!("invalidations arrive after {gone} lost a gateway"), || {
             keys().all(|key| {
                 us.users.get(key.to_le_bytes()).is_none()
                     && eu.users.get((key + 50).to_le_bytes()).is_none()
@@ -145,7 +146,9 @@ async fn what_is_written_in_one_region_is_dropped_in_the_other_whichever_gateway
         .await;
         assert_eq!([&eu, &us].map(|side| side.users.get("kept")), [Some(1); 2], "{gone}");
     }
-    tokio::time::timeout(Duration::from_secs(20), us.meshes[2].leave()).await.expect("it leaves");
+    tokio::time::timeout(Duration::from_secs(20), us.meshes[2].leave())
+        .await
+        .expect("leave in time");
 }
 
 #[test]
@@ -162,29 +165,29 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
     };
     let us = Agent::start(gateway("us", "eu").with("--gateway", "127.0.0.1:0"));
     let addr = || us.status().ok()?["gateway"].as_str().map(ToOwned::to_owned);
-    wait_until("it listens", SOON, || addr().is_some());
-    let link = format!("us={}", addr().expect("it listens"));
+    wait_until("the gateway listens", SOON, || addr().is_some());
+    let link = format!("us={}", addr().expect("gateway is listening"));
     let eu = Agent::start(gateway("eu", &link).with("--source-lag", "50ms"));
-    // Any peer answers, and not the gateway alone.
+    // Query an ordinary peer: the commands must not need a gateway.
     let other =
         Agent::start(peer("eu-2", "eu").with("--seed", eu.mesh()).with("--scope", "users eu/* ="));
     let far = Agent::start(peer("us-2", "us").with("--seed", us.mesh()));
     let run = |agent: &Agent, args: &[&str]| {
         let at = agent.http().to_string();
         let run = weft(&[args, &["--agent", &at]].concat());
-        (run.status.code(), String::from_utf8(run.stdout).expect("text"))
+        (run.status.code(), String::from_utf8(run.stdout).expect("valid UTF-8"))
     };
-    wait_until("it knows how far behind the other region is", SOON, || {
+    wait_until("the remote region's lag is known", SOON, || {
         let (code, list) = run(&other, &["regions"]);
         let row = list.lines().nth(1).unwrap_or_default().split_whitespace().collect::<Vec<_>>();
         code == Some(0) && matches!(row[..], ["us", "1", behind, "connected"] if behind != "-")
     });
-    // The exit code, and the words that it prints.
+    // Returns the exit code followed by the output, with whitespace normalized.
     let say = |agent, line: &str| {
         let (code, said) = run(agent, &line.split(' ').collect::<Vec<_>>());
         format!(
             "{} {}",
-            code.expect("it ends"),
+            code.expect("an exit code"),
             said.split_whitespace().collect::<Vec<_>>().join(" ")
         )
     };
@@ -204,7 +207,7 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
     ] {
         says(never, "4", "");
     }
-    wait_until("they have met", SOON, || us.alive() == 2);
+    wait_until("membership converges", SOON, || us.alive() == 2);
     says("invalidate -n users ann --regions us --wait applied", "0 1 published", "us applied -");
     far.pause();
     // Whether the stopped peer has been declared down yet depends on the machine's speed.
@@ -218,7 +221,7 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
 
     assert!(say(&us, "link pause eu").contains("paused"));
     let mut late = String::new();
-    wait_until("it is not there, and says so", SOON, || {
+    wait_until("the wait times out at the exported stage", SOON, || {
         late = say(&other, "invalidate -n users ann --wait imported --timeout 500ms");
         late.starts_with("1 1 published") && late.contains("us exported")
     });
@@ -228,7 +231,7 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
     says("link resync us", "0", "us 1");
     assert_eq!(eu.metric("weft_gateway_links_cut").ok(), Some(0.0));
     drop(us);
-    wait_until("alarms have what they ask for", SOON, || {
+    wait_until("the metrics show the outage", SOON, || {
         let behind = eu.metric("weft_gateway_behind_milliseconds");
         eu.metric("weft_gateway_links_cut").ok() == Some(1.0) && behind.is_ok_and(|ms| ms > 3_000.0)
     });
@@ -237,7 +240,7 @@ fn operators_see_other_regions_wait_for_them_and_pause_them() {
 #[test]
 fn the_demo_of_two_regions_loses_nothing() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/demo-regions.sh");
-    let run = Command::new(script).arg(WEFT).output().expect("there is a shell");
+    let run = Command::new(script).arg(WEFT).output().expect("run the script");
     let said = String::from_utf8_lossy(&run.stdout);
     let complaint = String::from_utf8_lossy(&run.stderr);
     assert!(run.status.success() && said.contains("nothing lost"), "{said}{complaint}");
@@ -248,20 +251,20 @@ async fn a_gateway_that_carries_other_namespaces_is_seen() {
     let (eu, us) = (region("eu").await, region("us").await);
     let there = listens(&us.meshes[0], "eu").await;
     let here = Gateway::builder(&eu.meshes[0]).carry(["users", "local"]).link("us", key());
-    let addr = there.addr().expect("it listens").to_string();
-    let here = here.dial("us", addr).start().await.expect("it starts");
-    eventually("both say so", || {
+    let addr = there.addr().expect("gateway is listening").to_string();
+    let here = here.dial("us", addr).start().await.expect("start the gateway");
+    eventually("both gateways report the mismatch", || {
         [&here, &there].iter().all(|gateway| gateway.status().regions[0].carries_others)
     })
     .await;
-    let ours = eu.meshes[0].regions().await.expect("it holds what gateways say");
+    let ours = eu.meshes[0].regions().await.expect("open regions");
     let arrives =
         ours.wait(Stage::Imported).in_regions(["us"]).timeout(Duration::from_secs(1)).await;
-    assert!(arrives.is_err(), "nobody can say so of what only one of them carries");
+    assert!(arrives.is_err(), "no progress is reported while the namespaces differ");
     assert_eq!(there.status().regions[0].age, None);
 
     let beside = dials(&eu.meshes[1], "us", &[]).await;
-    eventually("those of one region say so too", || {
+    eventually("gateways of one region also report a mismatch", || {
         here.status().unlike == ["eu-1"] && beside.status().unlike == ["eu-0"]
     })
     .await;
@@ -272,9 +275,9 @@ async fn an_alarm_can_be_raised_while_a_link_is_cut() {
     let (eu, us) = (region("eu").await, region("us").await);
     let there = listens(&us.meshes[0], "eu").await;
     let here = dials(&eu.meshes[0], "us", std::slice::from_ref(&there)).await;
-    eventually("it knows how old that is", || here.status().regions[0].age.is_some()).await;
+    eventually("the lag is known", || here.status().regions[0].age.is_some()).await;
     drop(there);
-    eventually("it is older and older, and said why", || {
+    eventually("the lag grows and a reason is reported", || {
         let status = &here.status().regions[0];
         let is_late = status.age.is_some_and(|age| age > Duration::from_secs(3));
         is_late && status.connections == 0 && status.trouble.is_some()
@@ -286,16 +289,16 @@ async fn an_alarm_can_be_raised_while_a_link_is_cut() {
 async fn those_who_connect_and_say_nothing_keep_no_gateway_out() {
     let (eu, us) = (region("eu").await, region("us").await);
     let there = listens(&us.meshes[0], "eu").await;
-    let addr = there.addr().expect("it listens");
+    let addr = there.addr().expect("gateway is listening");
     let linked = async {
         let mut silent = Vec::new();
         for _ in 0..600 {
-            silent.push(TcpStream::connect(addr).await.expect("it takes connections"));
+            silent.push(TcpStream::connect(addr).await.expect("connect"));
         }
         let here = dials(&eu.meshes[0], "us", std::slice::from_ref(&there)).await;
         linked(&[&here]).await;
     };
-    tokio::time::timeout(SOON, linked).await.expect("it is linked while they are silent");
+    tokio::time::timeout(SOON, linked).await.expect("the link comes up despite idle connections");
 }
 
 #[tokio::test]
@@ -304,74 +307,78 @@ async fn what_has_left_the_log_while_no_gateway_was_there_is_made_up_for() {
     let us = region("us").await;
     let there = listens(&us.meshes[0], "eu").await;
     let here = dials(&eu.meshes[0], "us", std::slice::from_ref(&there)).await;
-    eventually("it has begun", || there.status().cleared > 0).await;
+    eventually("the initial flush is done", || there.status().cleared > 0).await;
     reaches(&eu, &us, 1).await;
     drop(here);
-    eventually("the link is gone", || there.status().regions[0].connections == 0).await;
+    eventually("the link is down", || there.status().regions[0].connections == 0).await;
 
     let before = there.status().cleared;
     assert!(us.users.reserve("ann").fill(1));
     eu.users.invalidate("ann").await.expect("published");
-    // Many times what a log of that size keeps.
+    // Many times the log's capacity.
     for key in 0..LOG_BYTES_MIN as u64 {
         eu.users.invalidate(key.to_le_bytes()).await.expect("published");
     }
-    assert_eq!(us.users.get("ann"), Some(1), "nobody could tell");
+    assert_eq!(us.users.get("ann"), Some(1), "nothing crosses without a link");
     let _here = dials(&eu.meshes[1], "us", std::slice::from_ref(&there)).await;
-    eventually("it is gone", || us.users.get("ann").is_none()).await;
+    eventually("the key is flushed", || us.users.get("ann").is_none()).await;
     assert!(there.status().cleared > before);
 }
 
-/// Two regions of three peers, with a gateway each.
+/// Starts two linked regions with three peers and one gateway each.
 async fn two_linked() -> ((Region, Gateway), (Region, Gateway)) {
     let (eu, us) = (region("eu").await, region("us").await);
     let there = listens(&us.meshes[0], "eu").await;
     let here = dials(&eu.meshes[0], "us", std::slice::from_ref(&there)).await;
-    eventually("both have begun", || [&here, &there].iter().all(|one| one.status().cleared > 0))
-        .await;
+    eventually("both sides have done the initial flush", || {
+        [&here, &there].iter().all(|one| one.status().cleared > 0)
+    })
+    .await;
     ((eu, here), (us, there))
 }
 
 #[tokio::test]
 async fn a_peer_knows_how_old_is_what_came_from_another_region_and_bounds_its_reads_by_that() {
     let ((_eu, here), (us, there)) = two_linked().await;
-    let regions = us.meshes[2].regions().await.expect("it holds what gateways say");
+    let regions = us.meshes[2].regions().await.expect("open regions");
     let horizon = regions.horizon(["eu"]).expect("a region's name");
-    assert_eq!(horizon.age(), None, "it is yet to ask");
-    eventually("it is known", || horizon.age().is_some_and(|age| age < Duration::from_secs(2)))
-        .await;
-    assert!(there.status().regions[0].age.is_some(), "the gateway knows it, too");
-    let itself = us.meshes[0].regions().await.expect("a gateway asks itself");
+    assert_eq!(horizon.age(), None, "unknown before the first query");
+    eventually("the horizon is fresh", || {
+        horizon.age().is_some_and(|age| age < Duration::from_secs(2))
+    })
+    .await;
+    assert!(there.status().regions[0].age.is_some(), "the gateway also knows the lag");
+    let itself = us.meshes[0].regions().await.expect("open on the gateway");
     let itself = itself.horizon(["eu"]).expect("a region's name");
-    eventually("the gateway's own caches have it", || itself.age().is_some()).await;
+    eventually("the gateway's own horizon is known", || itself.age().is_some()).await;
     let unknown = regions.horizon(["eu", "ap"]).expect("names");
 
     let bound = Duration::from_secs(3);
     let builder = us.meshes[2].cache_builder::<u64>("prices").max_staleness_across(&horizon, bound);
     let prices = builder.build().expect("a cache");
     assert!(prices.reserve("ann").fill(1));
-    eventually("it is old, and known to be what everybody else has", || {
+    eventually("the entry is served beyond the bound", || {
         prices.with("ann", |entry| entry.age()).flatten().is_some_and(|age| age > bound)
     })
     .await;
     drop(here);
-    eventually("nobody can say so any more", || prices.get("ann").is_none()).await;
+    eventually("the entry misses once the horizon is stale", || prices.get("ann").is_none()).await;
     assert!(horizon.age().is_some_and(|age| age > Duration::from_secs(2)));
-    assert_eq!(unknown.age(), None, "nothing is known of one of them");
+    assert_eq!(unknown.age(), None, "one of the regions is unknown");
 }
 
 #[tokio::test]
 async fn who_comes_from_another_region_with_a_token_reads_what_was_written_there() {
     let ((eu, _here), (us, _there)) = two_linked().await;
-    let regions = us.meshes[2].regions().await.expect("it holds what gateways say");
+    let regions = us.meshes[2].regions().await.expect("open regions");
     for key in 0..50_u64 {
         assert!(us.users.reserve(key.to_le_bytes()).fill(key));
         eu.users.invalidate(key.to_le_bytes()).await.expect("published");
         let token = eu.meshes[2].token().await.expect("a token");
         assert_eq!(token.region(), Some("eu"));
-        // It travels as text, as in a cookie.
-        let token = token.to_string().parse().expect("its own text");
-        let token = regions.arrived_here(&token, SOON).await.expect("it arrives");
+        // Round-trip it through text, as a cookie would.
+        let token = token.to_string().parse().expect("a valid token");
+        let token = regions.arrived_here(&token, SOON).await.expect("the token arrives");
         assert_eq!(token.region(), Some("us"));
         let found = us.users.get_at_least(key.to_le_bytes(), &token, SOON).await;
         assert_eq!(found, Ok(None), "{key}");
@@ -384,13 +391,17 @@ async fn who_comes_from_another_region_with_a_token_reads_what_was_written_there
 async fn a_region_is_paused_and_goes_on_where_it_was() {
     let ((eu, _here), (us, there)) = two_linked().await;
     let [ours, theirs] = [&eu, &us].map(|region| region.meshes[2].regions());
-    let (ours, theirs) = (ours.await.expect("held"), theirs.await.expect("held"));
+    let (ours, theirs) = (ours.await.expect("open regions"), theirs.await.expect("open regions"));
     reaches(&eu, &us, 1).await;
     eu.users.invalidate("ann").await.expect("published");
-    ours.wait(Stage::Imported).in_regions(["us"]).timeout(SOON).await.expect("it is there");
+    ours.wait(Stage::Imported)
+        .in_regions(["us"])
+        .timeout(SOON)
+        .await
+        .expect("the stage is reached");
 
-    theirs.pause("eu", true).await.expect("held");
-    eventually("nobody imports", || !there.status().regions[0].imports).await;
+    theirs.pause("eu", true).await.expect("open regions");
+    eventually("the import stops", || !there.status().regions[0].imports).await;
     let known = theirs.list().await;
     assert_eq!((known.len(), known[0].gateways, known[0].is_paused), (1, 1, true));
     for name in ["ann", "kept"] {
@@ -405,13 +416,17 @@ async fn a_region_is_paused_and_goes_on_where_it_was() {
             .is_err()
     );
     assert_eq!(us.users.get("ann"), Some(1));
-    theirs.pause("eu", false).await.expect("held");
-    ours.wait(Stage::Imported).in_regions(["us"]).timeout(SOON).await.expect("it is there");
-    eventually("it is gone", || us.users.get("ann").is_none()).await;
+    theirs.pause("eu", false).await.expect("open regions");
+    ours.wait(Stage::Imported)
+        .in_regions(["us"])
+        .timeout(SOON)
+        .await
+        .expect("the stage is reached");
+    eventually("the key is invalidated", || us.users.get("ann").is_none()).await;
     assert_eq!(us.users.get("kept"), Some(1));
 }
 
-/// A gateway with a link to each of these regions, at these addresses if there are any.
+/// Starts a gateway with a link to each region in `links`, dialing those that have an address.
 async fn gateway(mesh: &Mesh, links: &[(&str, Option<SocketAddr>)]) -> Gateway {
     let gateway = Gateway::builder(mesh).carry(["users", "prices"]).listen(ANY_PORT);
     let link = |gateway: GatewayBuilder, &(other, addr): &(&str, Option<SocketAddr>)| {
@@ -421,9 +436,9 @@ async fn gateway(mesh: &Mesh, links: &[(&str, Option<SocketAddr>)]) -> Gateway {
     links.iter().fold(gateway, link).start().await.expect("a free port")
 }
 
-/// Waits until what is known of another region is so.
+/// Waits until `region`'s view of `other` satisfies `condition`.
 async fn knows(region: &Region, other: &str, is_so: impl Fn(&KnownRegion) -> bool) {
-    let regions = region.meshes[2].regions().await.expect("it holds what gateways say");
+    let regions = region.meshes[2].regions().await.expect("open regions");
     let deadline = Instant::now() + SOON;
     loop {
         let known = regions.list().await;
@@ -435,7 +450,7 @@ async fn knows(region: &Region, other: &str, is_so: impl Fn(&KnownRegion) -> boo
     }
 }
 
-/// Waits until a region gets the records of another one through a third.
+/// Waits until `region` receives the records of `other` through `via`.
 async fn comes_via(region: &Region, other: &str, via: &str) {
     let is_so = |known: &KnownRegion| known.via.as_deref() == Some(via) && known.age.is_some();
     knows(region, other, is_so).await;
@@ -448,24 +463,25 @@ async fn what_was_loaded_from_a_replica_that_is_late_is_dropped_once_that_has_ca
     let gateway = Gateway::builder(&us.meshes[0]).carry(["users"]).link("eu", key());
     let there = gateway.listen(ANY_PORT).source_lag(LAG).start().await.expect("a free port");
     let here = dials(&eu.meshes[0], "us", std::slice::from_ref(&there)).await;
-    eventually("it has begun", || there.status().cleared > 0).await;
+    eventually("the initial flush is done", || there.status().cleared > 0).await;
     reaches(&eu, &us, 1).await;
-    // A reader misses, and loads what the replica still says.
+    // A reader misses, and loads the old value from a lagging database replica.
     assert!(us.users.reserve(1_u64.to_le_bytes()).fill(1));
     assert_eq!(us.users.get(1_u64.to_le_bytes()), Some(1));
     drop(here);
-    eventually("it is dropped once more, whatever becomes of the link", || {
+    eventually("the invalidation is repeated even without the link", || {
         us.users.get(1_u64.to_le_bytes()).is_none()
     })
     .await;
 }
 
-/// Waits until the last peer of a region has applied all that another one had published, with which there is a link.
+/// Waits until the last peer of `to` has applied everything that `from` has published. The regions
+/// must be linked.
 async fn has_all(from: &Region, to: &Region) {
     let token = from.meshes[2].token().await.expect("a token");
-    let regions = to.meshes[2].regions().await.expect("it holds what gateways say");
-    let token = regions.arrived_here(&token, SOON).await.expect("it arrives");
-    to.users.get_at_least("any", &token, SOON).await.expect("it is applied");
+    let regions = to.meshes[2].regions().await.expect("open regions");
+    let token = regions.arrived_here(&token, SOON).await.expect("the token arrives");
+    to.users.get_at_least("any", &token, SOON).await.expect("the token is reached");
 }
 
 #[tokio::test]
@@ -482,11 +498,12 @@ async fn what_one_region_is_meant_to_drop_goes_no_further() {
 
     assert!(hub.users.reserve("ann").fill(1) && us.users.reserve("ann").fill(1));
     eu.users.invalidate("ann").only_regions(["hub"]).await.expect("published");
-    eventually("it was meant for the hub", || hub.users.get("ann").is_none()).await;
+    eventually("the hub applies it", || hub.users.get("ann").is_none()).await;
     has_all(&hub, &us).await;
-    assert_eq!(us.users.get("ann"), Some(1), "and for nobody behind it");
+    assert_eq!(us.users.get("ann"), Some(1), "regions behind the hub do not apply it");
 
-    // The hub drops it once more when its sources have caught up; others have sources of their own.
+    // The hub repeats the invalidation after its source lag. The repeat stays local, because other
+    // regions have their own sources.
     let bob = || WatchFilter::namespace("users").key("bob");
     let (mut there, mut behind) =
         tokio::join!(hub.meshes[2].watch(bob()), us.meshes[2].watch(bob()));
@@ -498,23 +515,23 @@ async fn what_one_region_is_meant_to_drop_goes_no_further() {
     has_all(&hub, &us).await;
     assert_eq!(us.users.get("bob"), Some(1));
 
-    // Who takes in nothing from a region takes in nothing that comes round about, either.
-    let regions = us.meshes[2].regions().await.expect("held");
-    regions.pause("eu", true).await.expect("held");
+    // Pausing a region also blocks its records when they arrive through a third one.
+    let regions = us.meshes[2].regions().await.expect("open regions");
+    regions.pause("eu", true).await.expect("open regions");
     let deadline = Instant::now() + SOON;
     for key in 10.. {
-        assert!(Instant::now() < deadline, "it comes by way of the hub");
+        assert!(Instant::now() < deadline, "records still arrive through the hub");
         assert!(hub.users.reserve("bob").fill(1));
         let _ = us.users.reserve("bob").fill(1);
         eu.users.invalidate("bob").await.expect("published");
-        eventually("it has passed the hub", || hub.users.get("bob").is_none()).await;
+        eventually("the hub applies it", || hub.users.get("bob").is_none()).await;
         reaches(&hub, &us, key).await;
         if us.users.get("bob").is_some() {
             break;
         }
     }
-    regions.pause("eu", false).await.expect("held");
-    eventually("it has come after all", || us.users.get("bob").is_none()).await;
+    regions.pause("eu", false).await.expect("open regions");
+    eventually("the invalidation arrives after resuming", || us.users.get("bob").is_none()).await;
 }
 
 #[tokio::test]
@@ -530,9 +547,9 @@ async fn records_pass_through_as_many_regions_as_there_are_on_their_way() {
     let third = gateway(&us.meshes[0], &[("eu", second.addr()), ("shop", None)]).await;
     let _last = gateway(&shop.meshes[0], &[("us", third.addr())]).await;
     for (side, other) in [(&edge, "shop"), (&shop, "edge")] {
-        let regions = side.meshes[0].regions().await.expect("it holds what gateways say");
+        let regions = side.meshes[0].regions().await.expect("open regions");
         let horizon = regions.horizon([other]).expect("a name");
-        eventually("it knows how old the other end is", || horizon.age().is_some()).await;
+        eventually("the far end's horizon is known", || horizon.age().is_some()).await;
     }
     for key in 0..20 {
         reaches(&edge, &shop, key).await;

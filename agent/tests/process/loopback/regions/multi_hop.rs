@@ -1,4 +1,4 @@
-//! Records that come by way of a third region.
+//! Records that are routed through an intermediate region.
 
 use super::*;
 
@@ -16,7 +16,7 @@ async fn regions_without_a_link_hear_of_each_other_through_a_third_one() {
     }
     assert!(hub.users.reserve("ann").fill(1));
     eu.users.invalidate("ann").await.expect("published");
-    eventually("it is gone on the way, too", || hub.users.get("ann").is_none()).await;
+    eventually("the hub also applies it", || hub.users.get("ann").is_none()).await;
 }
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn when_a_link_is_cut_records_go_another_way_and_nothing_is_flushed() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
     let here = gateway(&eu.meshes[0], &[("us", None), ("hub", None)]).await;
     let there = gateway(&us.meshes[0], &[("eu", None), ("hub", None)]).await;
-    // A second gateway has the direct link, for a while.
+    // A second gateway provides the direct link until it is dropped.
     let direct = gateway(&eu.meshes[1], &[("us", there.addr())]).await;
     for (side, other) in [(&us, "eu"), (&eu, "us")] {
         knows(side, other, |known| known.gateways == 1 && known.age.is_some()).await;
@@ -32,11 +32,11 @@ async fn when_a_link_is_cut_records_go_another_way_and_nothing_is_flushed() {
     let middle = gateway(&hub.meshes[0], &[("eu", here.addr()), ("us", there.addr())]).await;
     for side in [&us, &eu] {
         knows(side, "hub", |known| known.age.is_some()).await;
-        // What came before is applied: all that is dropped at the first contact.
+        // Barrier: the flush at first contact has been applied.
         reaches(&hub, side, 1).await;
         assert!(side.users.reserve("kept").fill(1));
     }
-    // One that is younger can't say what was before it.
+    // A younger gateway cannot account for records from before its start.
     tokio::time::sleep(YOUNG).await;
     let cleared = [&middle, &there].map(|gateway| gateway.status().cleared);
     drop(direct);
@@ -44,7 +44,7 @@ async fn when_a_link_is_cut_records_go_another_way_and_nothing_is_flushed() {
         assert!(us.users.reserve(key.to_le_bytes()).fill(key));
         eu.users.invalidate(key.to_le_bytes()).await.expect("published");
     }
-    eventually("all has come by way of the hub", || {
+    eventually("all invalidations arrive through the hub", || {
         (100..200_u64).all(|key| us.users.get(key.to_le_bytes()).is_none())
     })
     .await;
@@ -72,7 +72,7 @@ async fn a_gateway_that_takes_over_while_the_way_changes_flushes_nothing() {
     both.retain(|gateway| !gateway.status().regions[0].imports);
     assert_eq!(both.len(), 1);
     drop(direct);
-    eventually("the link is gone", || there.status().regions[0].connections == 0).await;
+    eventually("the link is down", || there.status().regions[0].connections == 0).await;
     reaches(&eu, &us, 1).await;
     assert_eq!(us.users.get("kept"), Some(1));
 }

@@ -1,14 +1,14 @@
-//! Writes for some regions, and callers who wait until they are there.
+//! Cross-region operations: scoped writes, and callers that wait for their progress.
 
 use futures_util::FutureExt as _;
 use weft::{OperationError, Priority, Raw, Regions, Versioned};
 
 use super::*;
 
-/// For what is not to happen.
+/// Timeout for waits that are expected to fail.
 const SHORT: Duration = Duration::from_millis(300);
 
-/// `eu`, `hub` and `us` in a row. In the hub one gateway has the link with each.
+/// Links `eu`, `hub` and `us` in a chain. The hub has one gateway for each neighbour.
 async fn chain(eu: Region) -> ([Region; 3], Vec<Gateway>, Regions) {
     let (hub, us) = tokio::join!(region("hub"), region("us"));
     let west = gateway(&hub.meshes[0], &[("eu", None)]).await;
@@ -17,8 +17,8 @@ async fn chain(eu: Region) -> ([Region; 3], Vec<Gateway>, Regions) {
     let last = gateway(&us.meshes[0], &[("hub", east.addr())]).await;
     comes_via(&eu, "us", "hub").await;
     comes_via(&us, "eu", "hub").await;
-    let regions = eu.meshes[2].regions().await.expect("held");
-    regions.wait(Stage::Applied).await.expect("what is dropped at first is dropped");
+    let regions = eu.meshes[2].regions().await.expect("open regions");
+    regions.wait(Stage::Applied).await.expect("the initial flushes are applied");
     ([eu, hub, us], vec![first, west, east, last], regions)
 }
 
@@ -35,20 +35,23 @@ async fn a_writer_waits_for_all_regions_or_a_quorum_and_any_peer_can_ask_later()
     drop(gateways.pop());
     knows(&eu, "us", |known| known.via.is_none()).await;
     assert!(us.users.reserve("ann").fill(1));
-    let id = write().quorum(1).await.expect("the hub has it").id;
+    let id = write().quorum(1).await.expect("the hub applies it").id;
     let late = write().timeout(SHORT).await;
     assert!(matches!(late, Err(OperationError::TimedOut(_))), "{late:?}");
-    let other = eu.meshes[1].regions().await.expect("held");
-    assert_eq!(other.status(&id).await.expect("ours").to_string(), "hub applied, us exported");
+    let other = eu.meshes[1].regions().await.expect("open regions");
+    assert_eq!(
+        other.status(&id).await.expect("a local operation").to_string(),
+        "hub applied, us exported"
+    );
 
-    // No gateway on its way is the one that was there.
+    // Replace every gateway on the route.
     gateways.clear();
     let middle = gateway(&hub.meshes[2], &[("eu", None), ("us", None)]).await;
     let _first = gateway(&eu.meshes[1], &[("hub", middle.addr())]).await;
     let _last = gateway(&us.meshes[1], &[("hub", middle.addr())]).await;
-    other.wait_for(&id, Stage::Applied).in_regions(["us"]).await.expect("it goes on");
+    other.wait_for(&id, Stage::Applied).in_regions(["us"]).await.expect("the operation completes");
     assert_eq!(us.users.get("ann"), None);
-    let theirs = us.meshes[2].regions().await.expect("held");
+    let theirs = us.meshes[2].regions().await.expect("open regions");
     assert_eq!(theirs.status(&id).await, Err(OperationError::Foreign("eu".into())));
     let stats = regions.stats();
     assert_eq!((stats.met, stats.timed_out, stats.pending), (52, 1, 0));
@@ -58,7 +61,7 @@ async fn a_writer_waits_for_all_regions_or_a_quorum_and_any_peer_can_ask_later()
 async fn what_can_t_be_waited_for_is_refused_before_it_is_published() {
     use OperationError::{NotCarried, NotSentTo, TooFewRegions, TooMany, ZeroTimeout};
     let ((eu, _here), (us, _there)) = two_linked().await;
-    let regions = eu.meshes[2].regions().await.expect("held");
+    let regions = eu.meshes[2].regions().await.expect("open regions");
     knows(&eu, "us", |known| known.age.is_some()).await;
     reaches(&us, &eu, 1).await;
     assert!(eu.users.reserve("ann").fill(1));
@@ -101,8 +104,8 @@ async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there(
 
     let exported = gateways[0].status().exported;
     eu.users.invalidate("us/1").await.expect("published");
-    drop(eu.users.begin_write("us/2").await.expect("there is room"));
-    drop(eu.users.begin_write_all(["us/3", "us/4"]).await.expect("there is room"));
+    drop(eu.users.begin_write("us/2").await.expect("queue has capacity"));
+    drop(eu.users.begin_write_all(["us/3", "us/4"]).await.expect("queue has capacity"));
     eu.users.invalidate("eu/1").await.expect("published");
     eu.users
         .invalidate("any")
@@ -112,11 +115,11 @@ async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there(
         .expect("in time");
     let left = caches.map(|cache| keys.map(|key| cache.get(key).unwrap_or(0)));
     assert_eq!(left, [[1, 1, 1, 1, 0], [1, 1, 1, 1, 0], [0, 0, 0, 1, 0]]);
-    assert_eq!(gateways[0].status().exported - exported, 5, "all but one have left");
+    assert_eq!(gateways[0].status().exported - exported, 5, "all but one record are exported");
     let Some(WatchEvent::Applied(told)) = watch.next().await else { panic!("a record") };
     assert_eq!((told.reason.as_deref(), told.region.as_deref()), (Some("last"), Some("eu")));
 
-    // What depends on a key may be cached anywhere.
+    // Cascades ignore scopes, because dependent entries may be cached in any region.
     assert!(
         us.users
             .reserve("page")
@@ -128,17 +131,17 @@ async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there(
     assert_eq!(both().check().map(|all| all.len()), Ok(2));
     assert_eq!(both().quorum(1).check(), Ok(["us".to_owned()].into()));
 
-    // A value goes to a region that is named, and passes through no other.
+    // A pushed value reaches only a region in its scope, and is never relayed through another.
     let [eu, hub, us] = [&eu, &hub, &us].map(|region| {
         let prices = region.meshes[2].cache_builder("prices").push(Raw).build().expect("a cache");
         assert!(["us/7", "7"].iter().all(|key| prices.reserve(key).fill(Versioned::new(1, 1_u64))));
         prices
     });
     for key in ["us/7", "7"] {
-        let _ = eu.begin_write(key).await.expect("there is room").insert(Versioned::new(2, 2));
+        let _ = eu.begin_write(key).await.expect("queue has capacity").insert(Versioned::new(2, 2));
     }
     regions.wait(Stage::Applied).await.expect("in time");
-    eventually("it is pushed", || hub.get("7") == Some(Versioned::new(2, 2))).await;
+    eventually("the value is pushed", || hub.get("7") == Some(Versioned::new(2, 2))).await;
     let found = [hub.get("us/7"), us.get("us/7"), us.get("7")];
     assert_eq!(found.map(|price| price.map(|price| price.value)), [Some(1), None, Some(1)]);
 }
@@ -147,18 +150,18 @@ async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there(
 async fn a_high_priority_overtakes_what_a_link_has_yet_to_carry() {
     const BEHIND: u64 = 1_000_000;
     let ((eu, _here), (us, there)) = two_linked().await;
-    let theirs = us.meshes[2].regions().await.expect("held");
+    let theirs = us.meshes[2].regions().await.expect("open regions");
     has_all(&eu, &us).await;
-    theirs.pause("eu", true).await.expect("held");
-    eventually("nobody imports", || !there.status().regions[0].imports).await;
+    theirs.pause("eu", true).await.expect("open regions");
+    eventually("the import stops", || !there.status().regions[0].imports).await;
     assert!(us.users.reserve("price").fill(1) && us.users.reserve("stock").fill(1));
     eu.users.invalidate_keys((0..BEHIND).map(u64::to_le_bytes)).await.expect("published");
-    eu.users.invalidate("stock").acked(2).await.expect("the gateway has all");
+    eu.users.invalidate("stock").acked(2).await.expect("the gateway acknowledges");
 
-    theirs.pause("eu", false).await.expect("held");
-    eventually("it catches up", || there.status().imported > 0).await;
+    theirs.pause("eu", false).await.expect("open regions");
+    eventually("the import resumes", || there.status().imported > 0).await;
     eu.users.invalidate("price").priority(Priority::High).await.expect("published");
-    eventually("the price is dropped", || us.users.get("price").is_none()).await;
+    eventually("the price is invalidated", || us.users.get("price").is_none()).await;
     assert_eq!(us.users.get("stock"), Some(1));
 }
 
@@ -169,7 +172,7 @@ async fn a_resync_drops_what_is_carried_in_one_region() {
     assert!(
         [&eu.users, &hub.users, &hub.local, &us.users].iter().all(|one| one.reserve("k").fill(1))
     );
-    hub.meshes[2].regions().await.expect("held").resync("eu", SOON).await.expect("it imports");
+    hub.meshes[2].regions().await.expect("open regions").resync("eu", SOON).await.expect("resync");
     regions.wait(Stage::Applied).await.expect("in time");
     let left = [&eu.users, &hub.users, &hub.local, &us.users].map(|cache| cache.get("k"));
     assert_eq!(left, [Some(1), None, Some(1), Some(1)]);
@@ -179,9 +182,9 @@ async fn a_resync_drops_what_is_carried_in_one_region() {
 async fn no_gateway_vouches_for_a_namespace_that_it_does_not_carry() {
     let ((eu, _here), _there) = two_linked().await;
     let other = Gateway::builder(&eu.meshes[1]).carry(["users", "local"]).link("us", key());
-    let _other = other.start().await.expect("it starts");
-    let regions = eu.meshes[2].regions().await.expect("held");
-    eventually("it is known", || regions.carried().contains("local")).await;
+    let _other = other.start().await.expect("start the gateway");
+    let regions = eu.meshes[2].regions().await.expect("open regions");
+    eventually("the namespace is listed", || regions.carried().contains("local")).await;
     eu.users.invalidate("k").wait(&regions, Stage::Applied).await.expect("in time");
     let late = eu.local.invalidate("k").wait(&regions, Stage::Applied).timeout(SHORT).await;
     assert!(matches!(late, Err(OperationError::TimedOut(_))), "{late:?}");

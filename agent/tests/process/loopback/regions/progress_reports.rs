@@ -1,4 +1,4 @@
-//! `applied` and the reported lag are true, or are withheld with a warning.
+//! The `applied` stage and the reported lag are either accurate or withheld with a warning.
 
 use std::net::UdpSocket;
 
@@ -20,15 +20,15 @@ async fn pair(name: &str, set_up: impl Fn(MeshBuilder) -> MeshBuilder) -> [Mesh;
 async fn link(eu: &Mesh, us: &Mesh) -> [Gateway; 2] {
     let builder = |mesh, other| Gateway::builder(mesh).carry(["users", "carts"]).link(other, key());
     let there = builder(us, "eu").listen(ANY_PORT).start().await.expect("a free port");
-    let addr = there.addr().expect("it listens").to_string();
-    let here = builder(eu, "us").dial("us", addr).start().await.expect("it starts");
+    let addr = there.addr().expect("gateway is listening").to_string();
+    let here = builder(eu, "us").dial("us", addr).start().await.expect("start the gateway");
     eventually("both import", || [&here, &there].iter().all(|one| one.status().cleared > 0)).await;
     [here, there]
 }
 
 async fn carts(meshes: &[Mesh; 2]) -> [Replicated<Vec<u8>>; 2] {
     let [first, second] = meshes.each_ref().map(|mesh| mesh.replicated("carts", Raw).open());
-    <[_; 2]>::from(tokio::join!(first, second)).map(|opened| opened.expect("it opens"))
+    <[_; 2]>::from(tokio::join!(first, second)).map(|opened| opened.expect("open succeeds"))
 }
 
 async fn warns(mesh: &Mesh, text: &str) {
@@ -37,7 +37,7 @@ async fn warns(mesh: &Mesh, text: &str) {
 
 /// Waits for `applied` in `us`, and returns the progress there.
 async fn wait(mesh: &Mesh, namespace: &str, timeout: Duration) -> Progress {
-    let regions = mesh.regions().await.expect("it opens");
+    let regions = mesh.regions().await.expect("open succeeds");
     let wait = regions.wait(Stage::Applied).in_regions(["us"]).namespace(namespace);
     match wait.timeout(timeout).await {
         Ok(operation) | Err(OperationError::TimedOut(operation)) => operation.regions["us"].clone(),
@@ -71,7 +71,7 @@ async fn applied_is_withheld_if_regions_merge_differently() {
     let _gateways = link(&eu[0], &us[0]).await;
     let sums = us[0].replicated("carts", Raw).fold("sum", |old: u64, new| old + new).open();
     let (ours, sums) = tokio::join!(carts(&eu), sums);
-    let _sums = sums.expect("it opens");
+    let _sums = sums.expect("open succeeds");
     ours[1].set("ann", &vec![1]).await.expect("published");
     assert!(wait(&eu[1], "carts", SHORT).await.stage < Stage::Imported);
     warns(&us[0], "different codec or merge function").await;
@@ -83,7 +83,7 @@ async fn applied_waits_for_large_values_and_for_values_that_left_the_log() {
     let (eu, us) = tokio::join!(pair("eu", small_log), pair("us", |peer| peer));
     let (ours, theirs) = tokio::join!(carts(&eu), carts(&us));
     let [_here, there] = link(&eu[0], &us[0]).await;
-    let importing = us[0].regions().await.expect("it opens");
+    let importing = us[0].regions().await.expect("open succeeds");
     for (round, is_paused) in [false, true].into_iter().enumerate() {
         if is_paused {
             importing.pause("eu", true).await.expect("published");
@@ -105,20 +105,21 @@ async fn applied_waits_for_large_values_and_for_values_that_left_the_log() {
 #[tokio::test]
 async fn silent_seed_is_awaited_if_strict_and_named_as_down_otherwise() {
     let silent = UdpSocket::bind(ANY_PORT).expect("a free port");
-    let seed = silent.local_addr().expect("it is bound").to_string();
+    let seed = silent.local_addr().expect("socket is bound").to_string();
     let with_policy = async |policy| {
         let set_up = |peer: MeshBuilder| peer.horizon_policy(policy).seed(&seed);
         let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", set_up));
         let [here, _there] = link(&eu[0], &us[0]).await;
         warns(&us[0], &format!("seeds have never answered ({seed})")).await;
-        let regions = eu[1].regions().await.expect("it opens");
+        let regions = eu[1].regions().await.expect("open succeeds");
         let (id, deadline) = (regions.id().await.expect("an ID"), Instant::now() + SOON);
         loop {
-            let progress = regions.status(&id).await.expect("ours").regions.remove("us");
+            let progress =
+                regions.status(&id).await.expect("a local operation").regions.remove("us");
             if let Some(progress) = progress.filter(|one| one.stage >= Stage::Imported) {
                 break (progress, here.status().regions[0].age);
             }
-            assert!(Instant::now() < deadline, "the other region does not answer");
+            assert!(Instant::now() < deadline, "the other region does not respond");
             tokio::time::sleep(POLL).await;
         }
     };
