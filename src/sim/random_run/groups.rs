@@ -10,10 +10,9 @@ use std::time::Duration;
 use super::Run;
 use super::items::Item;
 use super::workload::{Act, Begun, COMMIT, LOAD, Pending};
-use crate::cache::{GroupWrite, Reservation};
+use crate::cache::{GroupWrite, Reservation, Written};
 use crate::sim::checker::GROUPED;
 use crate::sim::options::PeerAt;
-use crate::types::Written;
 
 /// Few, so that most are cached somewhere when they change.
 const GROUPS: u32 = 3;

@@ -17,14 +17,14 @@ use super::calls::{Expects, Reading};
 use super::items::Item;
 use super::leases::hang;
 use super::{NAMESPACE, Run, groups};
-use crate::cache::{GroupWrite, Reservation, Write};
+use crate::cache::{GroupWrite, Reservation, Write, Written};
 use crate::publish::EntryOptions;
 use crate::sim::checker::{GROUPED, Says, key_text};
 use crate::sim::faults::FaultKind;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
-use crate::types::{PublishError, Written};
+use crate::types::PublishError;
 
 /// How often each cache is saved.
 const SAVES: usize = 4;

@@ -8,10 +8,10 @@ use weft_proto::id::Origin;
 use weft_proto::limits::BEACON_DELAYS;
 use weft_proto::stream::JOIN_PULL_RECORDS_MAX;
 
+use crate::cache::Written;
 use crate::ops::AckError;
 use crate::publish::EntryOptions;
 use crate::sim::{Note, PeerAt, Sim, StartOptions};
-use crate::types::Written;
 
 const SECOND: Duration = Duration::from_secs(1);
 
