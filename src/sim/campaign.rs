@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use super::injected_bugs::Plant;
 use super::random_run::{self, Merged, Outcome, Plan};
 
-/// Where a planted bug shows only when records are gone: how long logs keep them.
+/// The log retention for injected bugs that show only after records have been evicted.
 const LOG_AGE_SHORT: Duration = Duration::from_millis(500);
 
-/// Seeds that failed and are remembered; more only repeat them.
+/// The number of failed seeds to keep. Further failures tend to repeat the same bug.
 const FAILED_MAX: usize = 100;
-/// Ages of horizons are counted by milliseconds up to this many, all above together.
+/// The number of 1 ms buckets in the horizon lag histogram. The last one also counts larger lags.
 const LAGS: usize = 10_000;
 
 /// The range of seeds to run, and the conditions for stopping early.
@@ -39,7 +39,7 @@ impl Seeds {
         let all_well = AtomicBool::new(true);
         let began = Instant::now();
         let work = || {
-            // Relaxed: the numbers carry no other data.
+            // Relaxed: these atomics guard no other data.
             while (all_well.load(Ordering::Relaxed) || !self.until_failure)
                 && self.most.is_none_or(|most| began.elapsed() < most)
             {
@@ -92,7 +92,7 @@ pub struct CampaignResults {
     pub bound_violations: u64,
     /// The number of reads that returned a value older than their consistency token.
     pub tokens_broken: u64,
-    /// How old horizons were in meshes that were well: how often, by milliseconds.
+    /// A histogram of the horizon lag in healthy meshes, in 1 ms buckets.
     lags: Vec<u64>,
     /// The number of cache hits older than an invalidation that the peer had already applied.
     pub stale_fills: u64,
@@ -154,7 +154,9 @@ pub fn play(seed: u64, plant: Option<Plant>) -> Outcome {
         .unwrap_or_else(|finding| Outcome { findings: vec![finding], ..Outcome::default() })
 }
 
-/// What a run brings, or that it panicked. Whatever is left half done in it is dropped with it.
+/// Calls `run` and converts a panic into a finding.
+///
+/// Asserting unwind safety is sound because any half-updated state is dropped with the run.
 pub(super) fn caught<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic

@@ -1,6 +1,7 @@
-//! A peer's two clocks: monotonic, which may run fast or slow, and calendar, which may also jump.
+//! Simulated clocks: a monotonic clock that can drift, and a wall clock that can jump.
 //!
-//! The simulation has one true time, in nanoseconds since its start. No peer ever sees it.
+//! Both derive from the simulation's *true time*, in nanoseconds since its start, which peers never
+//! observe.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -10,17 +11,17 @@ use std::time::Duration;
 use crossbeam::atomic::AtomicCell;
 use weft_proto::time::{Instant, Now, Wall};
 
-/// The calendar at the start of each simulation, in microseconds.
+/// The wall-clock time at the start of every simulation, in microseconds.
 const CALENDAR_START: u64 = 1_750_000_000_000_000;
 const MILLION: i64 = 1_000_000;
 
-/// Clocks that the driver, the process and its caches read, at the true time that all share.
+/// A peer's clocks, shared between the driver, the process and its caches.
 ///
-/// One thread plays a run; the cell and the atomic are there because caches may go to any thread. They read it
-/// with each call, which takes no lock.
+/// A run is single-threaded, but caches can be sent to any thread, hence the cell and the atomic.
+/// Caches read the clock on every call, without locking.
 #[derive(Debug)]
 pub(super) struct SharedClock {
-    /// Relaxed throughout: one thread writes and reads it.
+    /// Accessed with `Relaxed` ordering, because a single thread writes and reads it.
     true_now: Arc<AtomicU64>,
     clock: AtomicCell<Clock>,
 }
@@ -30,51 +31,53 @@ impl SharedClock {
         Arc::new(Self { true_now, clock: AtomicCell::new(clock) })
     }
 
-    /// Only the thread that plays the run changes it.
+    /// Modifies the clock. Not atomic: only the simulation thread may call this.
     pub(super) fn change(&self, change: impl FnOnce(&mut Clock)) {
         let mut clock = self.clock.load();
         change(&mut clock);
         self.clock.store(clock);
     }
 
-    /// What the peer reads now.
+    /// Returns the peer's current clock readings.
     pub(super) fn now(&self) -> Now {
         self.clock.load().read(self.true_now.load(Relaxed))
     }
 
-    /// As [`Clock::when`].
+    /// See [`Clock::true_time_of`].
     pub(super) fn when(&self, at: Instant) -> u64 {
         self.clock.load().when(at)
     }
 }
 
-/// Clocks of one peer.
+/// The monotonic and wall clocks of one peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    /// True time at which the rate last changed, and the monotonic clock then.
+    /// The true time of the last rate change.
     since: u64,
+    /// The monotonic clock's reading at `base_true`.
     local: u64,
-    /// Parts per million by which the monotonic clock is fast.
+    /// How fast the monotonic clock runs relative to true time, in parts per million.
     drift_ppm: i64,
-    /// Microseconds by which the calendar is ahead.
+    /// How far the wall clock is ahead of true time, in microseconds.
     skew_us: i64,
 }
 
 impl Clock {
-    /// Clocks that are right, but for the monotonic one's origin.
+    /// Creates clocks without drift or skew. The monotonic clock is offset by `origin`.
     pub(super) const fn new(true_now: u64, origin: u64) -> Self {
         Self { since: true_now, local: origin + true_now, drift_ppm: 0, skew_us: 0 }
     }
 
     fn local_at(&self, true_now: u64) -> u64 {
         let passed = true_now.saturating_sub(self.since).cast_signed();
-        // Whole millions apart: the product stays small, and a division by a constant costs little.
+        // Splitting off whole millions keeps the products small, and dividing by a constant is
+        // cheap.
         let (millions, rest) = (passed / MILLION, passed % MILLION);
         let drifted = millions * self.drift_ppm + (rest * self.drift_ppm).div_euclid(MILLION);
         self.local.saturating_add_signed(passed + drifted)
     }
 
-    /// What the peer reads at a true time.
+    /// Returns the clock readings at the given true time.
     pub(super) fn read(&self, true_now: u64) -> Now {
         let calendar = CALENDAR_START + true_now / 1_000;
         Now {
@@ -83,14 +86,14 @@ impl Clock {
         }
     }
 
-    /// The first true time at which the monotonic clock shows `at` or more.
+    /// Returns the earliest true time at which the monotonic clock reads at least `deadline`.
     pub(super) fn when(&self, at: Instant) -> u64 {
         let ahead = at.as_nanos().saturating_sub(self.local);
         if ahead == 0 {
             return self.since;
         }
         let (million, rate) = (MILLION.cast_unsigned(), (MILLION + self.drift_ppm).cast_unsigned());
-        // As above.
+        // Split the division to keep the products small, as in `local_at`.
         let ahead = (ahead / rate).saturating_mul(million) + ahead % rate * million / rate;
         let mut when = self.since.saturating_add(ahead);
         while self.local_at(when) < at.as_nanos() {
@@ -99,13 +102,13 @@ impl Clock {
         when
     }
 
-    /// Changes the rate from now on.
+    /// Changes the rate of the monotonic clock from `true_now` on.
     pub(super) fn drift(&mut self, true_now: u64, ppm: i64) {
         (self.local, self.since) = (self.local_at(true_now), true_now);
         self.drift_ppm = ppm;
     }
 
-    /// Moves the calendar.
+    /// Sets the wall clock's offset from true time.
     pub(super) fn skew(&mut self, by: Duration, back: bool) {
         let by = i64::try_from(by.as_micros()).unwrap_or(i64::MAX / 2);
         self.skew_us = if back { -by } else { by };

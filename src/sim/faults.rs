@@ -71,7 +71,7 @@ impl FaultKind {
         Self::Namesake,
     ];
 
-    /// How long one lasts.
+    /// Returns the range from which the duration of this kind of fault is drawn.
     fn lasts(self) -> std::ops::Range<Duration> {
         let seconds =
             |low: f64, high: f64| Duration::from_secs_f64(low)..Duration::from_secs_f64(high);
@@ -89,7 +89,7 @@ impl FaultKind {
         }
     }
 
-    /// How often one comes in a run, at most.
+    /// Returns the maximum number of times that this kind of fault occurs in a run.
     const fn times(self) -> u64 {
         match self {
             Self::Loss | Self::Split | Self::OneWay | Self::Pause | Self::Restart => 3,
@@ -117,8 +117,8 @@ pub struct Fault {
     pub seed: u64,
 }
 
-/// Draws the faults of a run: some kinds, each once or several times, between two moments. Some
-/// are still there at the end.
+/// Draws a schedule of `kinds` distinct fault kinds, each occurring one or more times between
+/// `from` and `to`. Some faults last until `to`.
 pub(super) fn draw(draw: &mut Draw, kinds: usize, from: Duration, to: Duration) -> Vec<Fault> {
     let mut chosen = FaultKind::ALL.to_vec();
     draw.shuffle(&mut chosen);

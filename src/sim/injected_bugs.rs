@@ -177,7 +177,7 @@ impl Plant {
         Self::in_holder(Some(self)) != HeldPlanted::default()
     }
 
-    /// What it means for a holder.
+    /// Returns the switches that inject `plant` into replicas.
     pub(super) fn in_holder(plant: Option<Self>) -> HeldPlanted {
         HeldPlanted {
             gone_counts_as_seen: plant == Some(Self::GoneIsSeen),
@@ -193,7 +193,7 @@ impl Plant {
         }
     }
 
-    /// What it means for a node.
+    /// Returns the switches that inject `plant` into the protocol state machine.
     pub(super) fn in_node(plant: Option<Self>) -> Planted {
         Planted {
             beacons_off: plant == Some(Self::BeaconsOff),

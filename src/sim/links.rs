@@ -57,16 +57,17 @@ pub struct Fate {
     pub damaged: Option<usize>,
 }
 
-/// The links of a simulation.
+/// The state of all links between hosts.
 #[derive(Debug, Default)]
 pub(super) struct Network {
     pub(super) links: Links,
-    /// Pairs (from, to) that pass nothing.
+    /// The `(from, to)` pairs that drop every packet.
     cut: BTreeSet<(usize, usize)>,
     /// Hosts that receive no multicast.
     pub(super) without_multicast: BTreeSet<usize>,
-    /// Pairs with a smaller MTU or a longer delay than the rest.
+    /// The pairs with a reduced MTU.
     narrow: BTreeMap<(usize, usize), usize>,
+    /// The pairs with extra latency.
     slow: BTreeMap<(usize, usize), Duration>,
 }
 
@@ -87,7 +88,7 @@ impl Network {
         self.slow.insert((from, to), delay);
     }
 
-    /// Everything as it was at first, but for multicast.
+    /// Restores the default conditions, except for [`Links::multicast`].
     pub(super) fn mend(&mut self) {
         self.links = Links { multicast: self.links.multicast, ..Links::default() };
         self.cut.clear();
@@ -96,7 +97,7 @@ impl Network {
         self.slow.clear();
     }
 
-    /// Decides on one packet of `bytes`.
+    /// Decides whether and when a packet of `len` bytes is delivered.
     pub(super) fn fate(&self, draw: &mut Draw, from: usize, to: usize, bytes: usize) -> Fate {
         let links = &self.links;
         let pair = (from, to);

@@ -39,7 +39,7 @@ impl Sim {
         self.hold(at, name, Raw, open)
     }
 
-    /// The same, set up and opened by `open`.
+    /// Opens a replicated namespace at a peer. `open` configures the builder and opens it.
     pub(super) fn hold<V: Clone + Send + Sync + 'static, R>(
         &mut self,
         at: PeerAt,

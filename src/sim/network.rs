@@ -1,4 +1,5 @@
-//! What is under way and what is due: packets between hosts, and turns of processes.
+//! The simulated packet transport and the event queue that orders packet arrivals and process
+//! wake-ups.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -16,54 +17,61 @@ use super::options::Totals;
 use super::process::Datagram;
 use super::rng::Draw;
 
-/// The port of every host.
+/// The UDP port of every host.
 const PORT: u16 = 7_946;
 
+/// A scheduled simulation event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Event {
+    /// The packet in this slot of [`Transport::in_flight`] reaches its host.
     Arrives(u32),
+    /// A process runs one event loop iteration.
     Turn(u32),
+    /// A process that has left the mesh exits.
     Gone(u32),
-    /// A process looks at the addresses of its host.
+    /// A process rereads the addresses of its host.
     Looks(u32),
-    /// Every process looks up its seeds again.
+    /// Every process resolves its seeds again.
     Resolves,
 }
 
-/// A packet under way.
+/// A packet in flight.
 pub(super) struct Flight {
     pub(super) host: usize,
     pub(super) datagram: Datagram,
 }
 
-/// The network and the agenda, apart from the processes so that these can send while they run.
+/// The network and the event queue.
+///
+/// They are separate from the processes, so that a process can send while it is mutably borrowed.
 pub(super) struct Wire {
     pub(super) now: u64,
-    /// The same, for the clocks of processes.
+    /// A copy of `now` for the clocks of the processes.
     pub(super) shared_now: Arc<AtomicU64>,
     pub(super) network: Network,
+    /// Events ordered by true time, then by the order in which they were scheduled.
     pub(super) agenda: BinaryHeap<Reverse<(u64, u64, Event)>>,
     pub(super) number: u64,
     pub(super) flights: Vec<Option<Flight>>,
     pub(super) free: Vec<u32>,
     pub(super) draw: Draw,
     pub(super) totals: Totals,
-    /// Which process listens at a host.
+    /// The index of the process that runs on each host.
     pub(super) hosts: Vec<Option<usize>>,
-    /// How often each host was given another address.
+    /// For each host, a counter of address changes that forms the second byte of its address.
     pub(super) readdressed: Vec<u8>,
     pub(super) sent_by: Vec<u64>,
 }
 
 impl Wire {
-    /// The address that a host has now.
+    /// Returns the current address of a host.
     pub(super) fn addr(&self, host: usize) -> SocketAddr {
         let [high, low] = u16::try_from(host).unwrap_or(u16::MAX).to_be_bytes();
         let number = self.readdressed.get(host).copied().unwrap_or_default();
         SocketAddr::from((Ipv4Addr::new(10, number, high, low), PORT))
     }
 
-    /// The host that has this address now.
+    /// Returns the host that currently has this address.
     fn host_of(&self, addr: SocketAddr) -> Option<usize> {
         let SocketAddr::V4(v4) = addr else { return None };
         let [_, _, high, low] = v4.ip().octets();
@@ -73,7 +81,7 @@ impl Wire {
 
     pub(super) fn advance(&mut self, to: u64) {
         self.now = self.now.max(to);
-        // Relaxed: see SharedClock.
+        // Relaxed: see `SharedClock`.
         self.shared_now.store(self.now, Relaxed);
     }
 
@@ -82,6 +90,7 @@ impl Wire {
         self.agenda.push(Reverse((when.max(self.now), self.number, event)));
     }
 
+    /// Mixes `word` into the run's trace hash.
     fn fold(&mut self, word: u64) {
         let mixed = self.totals.trace ^ word;
         self.totals.trace = mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
@@ -90,7 +99,7 @@ impl Wire {
     /// Sends one packet to its receivers.
     pub(super) fn send(&mut self, from: usize, to: &Destination, packet: &[u8]) {
         self.fold(self.now ^ (from as u64) << 48);
-        // The seal at its end depends on all of its bytes.
+        // The trailing authentication tag or checksum depends on the whole packet.
         self.fold(packet.last_chunk().map_or(0, |seal| u64::from_le_bytes(*seal)));
         self.sent_by[from] += to.receivers();
         let packet = Rc::from(packet);
@@ -130,7 +139,7 @@ impl Wire {
             let datagram = Datagram { from: self.addr(from), via, bytes };
             let slot = self.free.pop().unwrap_or_else(|| {
                 self.flights.push(None);
-                u32::try_from(self.flights.len() - 1).expect("invariant: far fewer are under way")
+                u32::try_from(self.flights.len() - 1).expect("in-flight packet count fits in u32")
             });
             self.flights[slot as usize] = Some(Flight { host, datagram });
             self.at(self.now + nanos(travel), Event::Arrives(slot));

@@ -32,7 +32,7 @@ pub enum Note {
 
 #[cfg(feature = "planted")]
 impl Note {
-    /// Records that a peer has numbered or applied.
+    /// Returns the peer and the batch, if this event is an issued or applied batch.
     pub(super) const fn records(&self) -> Option<(PeerAt, &Arrival)> {
         match self {
             Self::Issued(at, arrival) | Self::Applied(at, arrival) => Some((*at, arrival)),
@@ -66,7 +66,7 @@ pub struct StartOptions {
     /// Whether to use the strict horizon policy, under which a peer that is declared down stops the
     /// horizon indefinitely. False by default.
     pub strict: bool,
-    /// From where it goes on, if an earlier process had saved its caches.
+    /// The applied positions to resume from, if an earlier process saved its caches.
     #[cfg(feature = "planted")]
     pub(crate) resume: Option<Marks>,
     /// The bug to inject into this process. None by default.

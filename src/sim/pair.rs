@@ -23,22 +23,22 @@ use super::world::CLUSTER;
 use crate::cache::{Cache, CacheBuilder};
 use crate::peer::{Driver, Event};
 
-/// Virtual time begins here, so that moments before the start can be told.
+/// The initial virtual time. It is nonzero so that earlier instants can be represented.
 const START: u64 = 1_000_000_000;
-/// Between a publisher's turn and its receiver's, and the other way round: a record a millisecond.
+/// The time between the iterations of the two peers, which gives one record per millisecond.
 const STEP: Duration = Duration::from_micros(500);
-/// Turns in which the two find each other, and paths are probed for large packets.
+/// Enough iterations for the peers to join and finish path MTU discovery.
 const JOIN_TURNS: usize = 10_000;
-/// Records after which logs of the least size are full: from then on each one lets another go.
+/// Enough records to fill a log of the minimum size, so that each further record evicts one.
 const FILL_RECORDS: usize = 10_000;
-/// Entries of the receiver's cache. One comes and one goes with each record.
+/// The number of entries in the receiver's cache. Each record adds one and removes one.
 const ENTRIES: u64 = 1_000;
 
 /// A publisher and a receiver whose event loops are stepped manually.
 ///
 /// Alternate [`publish`](Self::publish) and [`receive`](Self::receive) to count the instructions or
 /// allocations needed to receive one record.
-#[expect(missing_debug_implementations, reason = "a process has none")]
+#[expect(missing_debug_implementations, reason = "`Process` does not implement `Debug`")]
 pub struct Pair {
     time: Arc<AtomicU64>,
     publisher: Side,
@@ -53,14 +53,14 @@ struct Side {
     inbox: Packets,
 }
 
-/// Packets under way, end to end: their memory is kept.
+/// Packets in flight, concatenated in a buffer that is reused to avoid allocations.
 #[derive(Default)]
 struct Packets {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-/// What drives one side through a turn.
+/// Drives one peer through one event loop iteration.
 struct Hands<'a> {
     now: Now,
     other: SocketAddr,
@@ -99,8 +99,8 @@ impl Side {
         let addr = SocketAddr::from(([10, 0, 0, host], 7_946));
         let clock = SharedClock::new(Arc::clone(time), Clock::new(START, 0));
         let now = clock.now();
-        let cluster = ClusterName::new(CLUSTER).expect("invariant: a valid name");
-        let name = PeerName::new(format!("peer-{host}")).expect("invariant: a valid name");
+        let cluster = ClusterName::new(CLUSTER).expect("valid cluster name");
+        let name = PeerName::new(format!("peer-{host}")).expect("valid peer name");
         let mut config = NodeConfig::new(cluster, name, addr, Boot(now.wall.as_micros()));
         config.seed = host.into();
         config.sender = [host; 16];
@@ -160,7 +160,7 @@ impl Pair {
     }
 
     /// Runs one iteration of the receiver's event loop, which applies the pending record.
-    // Found by this name among the functions that callgrind counts.
+    // Not inlined, because the callgrind script selects this function by name.
     #[inline(never)]
     pub fn receive(&mut self) {
         self.take_receivers_turn();

@@ -1,5 +1,4 @@
-//! One simulated process: a peer, its clocks and its socket buffer. Its turns are those of any peer;
-//! only what drives them is made up.
+//! A simulated process: a production [`Peer`] with simulated clocks, socket buffer and driver.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -24,17 +23,17 @@ use crate::registry::Registry;
 use weft_cache::BootTime;
 use weft_cache::{Horizon, TimeSource};
 
-/// Datagrams taken in one turn, as by one receive call of a real loop.
+/// The datagrams read per iteration, matching one receive call of the real event loop.
 const DATAGRAMS_PER_TURN: usize = 32;
-/// What a datagram takes in a socket buffer beside its bytes, as the kernel counts it.
+/// The socket buffer overhead that the kernel charges per datagram, in bytes.
 const DATAGRAM_COST: usize = 512;
-/// By how much a planted bug has the horizon run ahead.
+/// How far [`Plant::HorizonOptimistic`] moves the horizon ahead.
 #[cfg(feature = "planted")]
 const OPTIMISM: Duration = Duration::from_secs(2);
-/// Without caches, they are looked for again after this.
+/// The housekeeping interval of a process that has no caches yet.
 const NO_CACHES: Duration = Duration::from_secs(1);
-/// All invariants are checked once in so many turns, more rarely in proportion where the members
-/// that are looked at exceed this; the cheap ones every time.
+/// The number of iterations between full invariant checks, or the member count if that is larger,
+/// because their cost grows with it. The cheap checks run on every iteration.
 const COSTLY_EVERY: u64 = 256;
 
 /// A datagram in the socket buffer.
@@ -44,48 +43,48 @@ pub(super) struct Datagram {
     pub(super) bytes: Rc<[u8]>,
 }
 
-/// What has arrived and was not taken yet.
+/// A socket receive buffer.
 pub(super) struct Inbox {
     datagrams: VecDeque<Datagram>,
     bytes: usize,
     pub(super) bytes_max: usize,
 }
 
-/// A simulated process, from its start to its end.
+/// One lifetime of a simulated peer.
 pub(super) struct Process {
     pub(super) peer: Peer,
     pub(super) host: usize,
-    /// The hosts that it asks for the way in.
+    /// The hosts that it contacts to join the mesh.
     pub(super) seeds: Vec<usize>,
     pub(super) clock: Arc<SharedClock>,
     pub(super) alive: bool,
     pub(super) paused: bool,
     pub(super) left: bool,
-    /// When its next turn is scheduled, if one is.
+    /// The true time of its next scheduled iteration, if any.
     pub(super) turn_at: Option<u64>,
-    /// No turn before this true time.
+    /// The true time before which no iteration runs.
     pub(super) busy_until: u64,
-    /// How long a datagram keeps it busy; zero but for slow consumers.
+    /// The processing time per datagram. Zero except for slow consumers.
     pub(super) per_datagram: Duration,
     pub(super) registry: Arc<Registry>,
     pub(super) queue: Arc<PublishQueue>,
     pub(super) publisher: Publisher,
     pub(super) inbox: Inbox,
-    /// A bug on purpose: its horizon runs ahead of what is proven.
+    /// Injected bug: the horizon runs ahead of the freshness proofs.
     #[cfg(feature = "planted")]
     optimistic: bool,
     turns: u64,
-    /// How often watchers were told that anti-entropy had changed values.
+    /// The number of times that watchers were notified of changes made by anti-entropy.
     pub(super) repairs: u64,
-    /// When the caches' house is to be kept again, in true time.
+    /// The true time of the next cache housekeeping pass.
     housekeep_at: u64,
 }
 
-/// What drives a simulated peer through one turn.
+/// Drives a simulated peer through one event loop iteration.
 struct Hands<'a> {
     at: PeerAt,
     host: usize,
-    /// A turn takes no time.
+    /// Constant, because an iteration takes no virtual time.
     now: Now,
     inbox: &'a mut Inbox,
     wire: &'a mut Wire,
@@ -100,7 +99,7 @@ impl Driver for Hands<'_> {
         self.now
     }
 
-    /// One buffer for what comes by either way, in the order in which it came.
+    /// Reads unicast and multicast datagrams from a single buffer, in arrival order.
     fn receive(&mut self, via: Via, take: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
         let before = self.taken;
         while via == Via::Unicast
@@ -142,7 +141,7 @@ impl Driver for Hands<'_> {
 }
 
 impl Inbox {
-    /// A datagram arrives; false when there is no room for it.
+    /// Queues a datagram. Returns false if the buffer is full.
     pub(super) fn push(&mut self, datagram: Datagram) -> bool {
         let cost = datagram.bytes.len() + DATAGRAM_COST;
         if self.bytes + cost > self.bytes_max {
@@ -180,7 +179,7 @@ impl Process {
         if let Some(marks) = &config.resume {
             registry.resumption().resume(marks.clone());
         }
-        // Asking for a token wakes the loop: see `Sim::wake`.
+        // No waker is needed: callers that request a token wake the loop with `Sim::wake`.
         registry.token_requests().open(Box::new(|| {}));
         let node = Node::new(config, clock.now());
         Self {
@@ -206,7 +205,7 @@ impl Process {
         }
     }
 
-    /// Switches off what is not the node's own.
+    /// Injects the bugs that live outside the protocol state machine.
     #[cfg(feature = "planted")]
     pub(super) fn plant(&mut self, plant: Option<Plant>) {
         self.optimistic = plant == Some(Plant::HorizonOptimistic);
@@ -215,20 +214,20 @@ impl Process {
         self.peer.holder.planted = Plant::in_holder(plant);
     }
 
-    /// Looks up the addresses of its seeds.
+    /// Resolves the seeds to their current addresses.
     pub(super) fn resolve(&mut self, wire: &Wire) {
         let seeds: Vec<_> = self.seeds.iter().map(|&host| wire.addr(host)).collect();
         self.peer.discovery.set_seeds(seeds.iter().copied().collect(), Vec::new());
         self.peer.node.set_seeds(self.clock.now(), seeds);
     }
 
-    /// The process ends, and with it all who wait for its loop.
+    /// Terminates the process, which fails every call that is waiting for its event loop.
     pub(super) fn end(&mut self) {
         self.alive = false;
         self.peer.end();
     }
 
-    /// One turn of its peer, and of whoever keeps its caches' house.
+    /// Runs one event loop iteration, then cache housekeeping if it is due, then invariant checks.
     pub(super) fn turn(&mut self, at: PeerAt, wire: &mut Wire, notes: &mut Vec<Note>) {
         self.registry.decode();
         let Self { peer, clock, inbox, host, repairs, .. } = self;
@@ -260,7 +259,7 @@ impl Process {
         }
     }
 
-    /// Panics when something holds more than it may.
+    /// Panics if a log, queue, buffer or cache exceeds its limit.
     pub(super) fn check_limits(&self) {
         let (log, log_max) = self.peer.node.log_bytes();
         assert!(log <= log_max, "log has {log} bytes; the limit is {log_max}");

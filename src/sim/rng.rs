@@ -55,7 +55,7 @@ impl Draw {
 
     /// Returns a number that is at least 0 and less than 1.
     pub fn share(&mut self) -> f64 {
-        // 53 bits fill the fraction of a double.
+        // An `f64` has 53 bits of precision.
         (self.rng.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
 

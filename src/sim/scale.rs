@@ -15,30 +15,32 @@ use super::world::Sim;
 use crate::cache::Cache;
 
 const KEY: [u8; 32] = *b"a key that everybody may know...";
-/// The largest mesh that is sealed: two peers that have met keep ciphers of each other, which for all
-/// pairs of 5,000 peers would take more than a large machine has.
+/// The largest mesh that is encrypted. Each pair of peers keeps cipher state, which for 5,000 peers
+/// would exceed the memory of a large machine.
 const SEALED_MOST: usize = 1_000;
-/// Small, so that thousands of peers fit into memory; nothing here fills it.
+/// The publish queue capacity. It is small so that thousands of peers fit in memory, and the
+/// workload never fills it.
 const QUEUE_RECORDS: usize = 64;
-/// All have joined by then, or something is wrong.
+/// The time allowed for all peers to join.
 const JOIN_MOST: Duration = Duration::from_secs(120);
-/// What comes of the start is over then; paths are probed for large packets within five seconds.
+/// The time for startup traffic to subside. Path MTU probing happens within five seconds.
 const CALM: Duration = Duration::from_secs(25);
-/// Where more have met at once it takes longer.
+/// The warm-up time per peer, which dominates in large meshes.
 const CALM_EACH: Duration = Duration::from_millis(10);
 const IDLE: Duration = Duration::from_secs(15);
-/// Peers whose horizons are looked at, and how often.
+/// The number of peers whose horizon lag is sampled.
 const LOOKED_AT: usize = 100;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Peers that die, one after the other, and the time that all may take to know.
+/// The number of peers that crash, one after another.
 const DEATHS: usize = 5;
+/// The time allowed for all peers to detect a crash.
 const DEATH_MOST: Duration = Duration::from_secs(60);
 const DEATH_LOOK: Duration = Duration::from_millis(10);
-/// The load: batches a second, and for how long.
+/// The publishing rate under load.
 const BATCHES_PER_SECOND: u64 = 1_000;
 const LOADED: Duration = Duration::from_secs(3);
 const LOSS: f64 = 0.01;
-/// What was lost is repaired within this.
+/// The time allowed for repairing lost batches.
 const REPAIR_MOST: Duration = Duration::from_secs(10);
 const CAPACITY: usize = 64;
 
@@ -92,7 +94,7 @@ pub struct Loaded {
     pub complete: bool,
 }
 
-/// A mesh that has formed.
+/// A converged mesh under measurement.
 struct Mesh {
     sim: Sim,
     peers: Vec<PeerAt>,
@@ -109,13 +111,14 @@ impl Mesh {
             options.queue_records = QUEUE_RECORDS;
             options.key = is_sealed(n).then_some(KEY);
             peers.push(sim.start_with(options));
-            // Not all probe at the same moment.
+            // Stagger the starts so that the peers do not all probe at once.
             sim.run_for(Duration::from_secs(1) / u32::try_from(n).unwrap_or(u32::MAX));
         }
         let all: Vec<Acquaintance> = peers.iter().map(|&at| identity(&sim, at).into()).collect();
         for (index, &at) in peers.iter().enumerate() {
             sim.teach(at, all[..index].iter().chain(&all[index + 1..]).cloned());
-            // Its turn, so that not all at once hold what each has to tell of all the others.
+            // Run the peer now, so that the pending gossip about all members is not in memory for
+            // every peer at once.
             sim.run_for(Duration::ZERO);
         }
         let mut mesh = Self { sim, peers, lags: Vec::new() };
@@ -127,7 +130,7 @@ impl Mesh {
         mesh
     }
 
-    /// Lets time pass until `done`, which is looked at every so often; whether it came to that.
+    /// Advances time until `done` holds, polling every `interval`. Returns false on timeout.
     fn wait(&mut self, most: Duration, every: Duration, done: impl Fn(&Self) -> bool) -> bool {
         let end = self.sim.now() + most;
         while self.sim.now() < end {
@@ -146,7 +149,7 @@ impl Mesh {
         }
     }
 
-    /// The median and the 99th percentile of what was looked at.
+    /// Returns the median and 99th percentile of the lag samples, and clears them.
     fn take_lags(&mut self) -> [Duration; 2] {
         let mut lags = std::mem::take(&mut self.lags);
         lags.sort_unstable();
@@ -158,7 +161,7 @@ impl Mesh {
         self.peers.iter().map(|&at| of(&self.sim.node(at).stats())).sum()
     }
 
-    /// Packets without batches, by what they are for.
+    /// Returns the number of packets without batches, by purpose.
     fn control(&self) -> [u64; Purpose::LABELS.len()] {
         std::array::from_fn(|kind| self.sum(|stats| stats.control_packets[kind]))
     }
@@ -167,7 +170,7 @@ impl Mesh {
         self.peers.iter().map(|&at| of(at)).max().unwrap_or_default()
     }
 
-    /// One peer dies: when the first and the last know.
+    /// Crashes a peer and returns the times until the first and the last peer detect it.
     fn death(&mut self, victim: usize) -> [Duration; 2] {
         let at = self.peers.swap_remove(victim);
         self.sim.crash(at);
@@ -190,7 +193,7 @@ const fn is_sealed(n: usize) -> bool {
 fn identity(sim: &Sim, at: PeerAt) -> Identity {
     let node = sim.node(at);
     let own = node.members().find(|(member, _)| member.origin() == node.origin());
-    own.map(|(member, _)| member.clone()).expect("invariant: a peer is its own member")
+    own.map(|(member, _)| member.clone()).expect("member list includes the local peer")
 }
 
 fn kinds(before: [u64; Purpose::LABELS.len()], mesh: &Mesh, time: Duration) -> Kinds {
@@ -229,7 +232,7 @@ pub fn idle(n: usize, seed: u64) -> Idle {
     let mut draw = Draw::new(seed);
     for _ in 0..DEATHS.min(n / 2) {
         let victim = draw.below(mesh.peers.len());
-        // At any moment between two probes.
+        // Crash at a random point between two probes.
         mesh.sim.run_for(draw.time(Duration::from_millis(1)..Duration::from_secs(1)));
         let took = mesh.death(victim);
         measured.detection = [0, 1].map(|which| took[which].max(measured.detection[which]));
@@ -244,7 +247,7 @@ pub fn loaded(n: usize, seed: u64) -> Loaded {
     let mut draw = Draw::new(seed);
     let cache = |&at: &PeerAt| {
         let cache = mesh.sim.cache_builder::<u32>(at, "items").capacity(CAPACITY).build();
-        cache.expect("invariant: a valid namespace")
+        cache.expect("valid namespace")
     };
     let caches: Vec<Cache<u32>> = mesh.peers.iter().map(cache).collect();
     mesh.sim.links_mut().loss = LOSS;
@@ -253,7 +256,7 @@ pub fn loaded(n: usize, seed: u64) -> Loaded {
     let (end, mut looked, mut batches) = (mesh.sim.now() + LOADED, mesh.sim.now(), 0_u64);
     while mesh.sim.now() < end {
         let from = draw.below(mesh.peers.len());
-        // A queue of this size has room for what one peer is asked for here.
+        // The queue is large enough for one peer's part of the load.
         if caches[from].invalidate(batches.to_le_bytes()).try_now().is_ok() {
             mesh.sim.wake(mesh.peers[from]);
         }

@@ -25,20 +25,21 @@ use super::process::Process;
 use super::rng::Draw;
 use crate::cache::{Cache, CacheBuilder};
 
-/// The mesh that all simulated peers belong to.
+/// The cluster name of all simulated peers.
 pub(super) const CLUSTER: &str = "simulated";
-/// Virtual time begins here, so that moments before a start can be told.
+/// The initial virtual time. It is nonzero so that earlier instants can be represented.
 const START: u64 = 1_000_000_000;
-/// Hosts are numbered in two bytes of an address.
+/// The host number has to fit in two bytes of an IPv4 address.
 const HOSTS_MAX: usize = 1 << 16;
-/// A process's monotonic clock starts anywhere up to here: an hour.
+/// The largest initial offset of a process's monotonic clock: one hour.
 const CLOCK_ORIGIN_MAX: u64 = 3_600_000_000_000;
-/// How long a peer that has left goes on sending its goodbyes, as the agent does.
+/// How long a peer keeps announcing its departure after it has left, as the agent does.
 const GOODBYE: Duration = Duration::from_millis(350);
-/// How soon a process sees that its host has another address, and how soon seeds lead there.
+/// The delay until a process notices that its host has a new address.
 const LOOKS_WITHIN: Range<Duration> = Duration::from_millis(10)..Duration::from_secs(1);
+/// The delay until seed names resolve to a host's new address.
 const RESOLVES_WITHIN: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(30);
-/// How often [`Sim::run_until`] looks.
+/// How often [`Sim::run_until`] checks its condition.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// A simulated mesh: peers, their caches and the network between them, in virtual time.
@@ -121,7 +122,7 @@ impl Sim {
         let clock = SharedClock::new(Arc::clone(&self.wire.shared_now), clock);
         let now = clock.now();
         let name = PeerName::new(&options.name).expect("invalid peer name");
-        let cluster = ClusterName::new(CLUSTER).expect("invariant: a valid name");
+        let cluster = ClusterName::new(CLUSTER).expect("valid cluster name");
         let boot = Boot(now.wall.as_micros());
         let mut config = NodeConfig::new(cluster, name, self.wire.addr(host), boot);
         config.zone = Label::new(&options.zone).expect("invalid zone name");
@@ -142,7 +143,7 @@ impl Sim {
         }
         if let Some(key) = options.key {
             config.keys =
-                Keyring::new([Key::from_bytes(key)]).expect("invariant: one key is no conflict");
+                Keyring::new([Key::from_bytes(key)]).expect("a single key cannot conflict");
         }
         let mut process = Process::new(config, host, clock, options.queue_records);
         #[cfg(feature = "planted")]
@@ -249,7 +250,7 @@ impl Sim {
         CacheBuilder::new(name, registry, process.publisher.clone()).default_capacity(10_000)
     }
 
-    /// What a peer has published and not numbered yet.
+    /// Returns a peer's publish queue.
     #[cfg(feature = "planted")]
     pub(super) fn queue(&self, at: PeerAt) -> &crate::publish::PublishQueue {
         &self.processes[at.0].queue
@@ -399,7 +400,7 @@ impl Sim {
 
     fn arrive(&mut self, slot: u32) {
         let flight = self.wire.flights[slot as usize].take();
-        let Flight { host, datagram } = flight.expect("invariant: a flight lands once");
+        let Flight { host, datagram } = flight.expect("packet is delivered only once");
         self.wire.free.push(slot);
         self.wire.totals.steps += 1;
         let Some(index) = self.wire.hosts[host] else { return };
@@ -438,7 +439,8 @@ impl Sim {
         self.schedule(at, self.wire.now);
     }
 
-    /// Makes sure of a turn at `when`, or as soon after it as the peer is not busy.
+    /// Schedules an iteration at `when`, or as soon afterwards as the peer is idle, unless an
+    /// earlier one is already scheduled.
     fn schedule(&mut self, at: PeerAt, when: u64) {
         let process = &mut self.processes[at.0];
         let when = when.max(process.busy_until).max(self.wire.now);
@@ -448,7 +450,7 @@ impl Sim {
         }
     }
 
-    /// One turn of a peer's loop.
+    /// Runs one iteration of a peer's event loop and schedules the next.
     fn turn(&mut self, at: PeerAt) {
         self.wire.totals.steps += 1;
         let process = &mut self.processes[at.0];
@@ -471,7 +473,7 @@ impl Sim {
         }
     }
 
-    // Looking in.
+    // Inspection.
 
     /// Starts recording peer events, which [`Sim::take_notes`] returns.
     pub fn watch(&mut self) {
@@ -531,7 +533,7 @@ impl Sim {
             || self.live().all(counts) && self.live().all(|at| self.live_at(at).eq(&live))
     }
 
-    /// Who runs, as a peer sees it: itself and its live members.
+    /// Returns a peer's view of the live members, including itself.
     pub(super) fn live_at(&self, at: PeerAt) -> BTreeSet<Origin> {
         let members = self.node(at).members().filter(|(_, state)| state.is_live());
         members.map(|(identity, _)| identity.origin()).collect()
@@ -543,7 +545,7 @@ impl Sim {
         self.time_at(at).at
     }
 
-    /// What its clock and its calendar say.
+    /// Returns the readings of a peer's monotonic and wall clocks.
     pub(super) fn time_at(&self, at: PeerAt) -> Now {
         self.processes[at.0].clock.now()
     }
@@ -583,5 +585,5 @@ impl Sim {
 }
 
 fn index_of(at: PeerAt) -> u32 {
-    u32::try_from(at.0).expect("invariant: processes are far fewer")
+    u32::try_from(at.0).expect("process count fits in u32")
 }

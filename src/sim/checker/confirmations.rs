@@ -1,6 +1,5 @@
-//! Confirmations: whether those who are said to have a record had it.
-//!
-//! In: what a writer, or a process that leaves, was told. Out: a finding where that was not so.
+//! Checks acknowledgements and graceful leaves: a peer that is reported to have applied a record
+//! must have applied it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,12 +12,12 @@ use crate::ops::{Ack, Acks};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 
-/// No packet arrives sooner.
+/// The minimum latency of a packet.
 const TRAVEL_LEAST: Duration = Duration::from_micros(100);
 
 impl Judge {
-    /// Checks that a wait was for a record that exists, and that it covered everything up to `head`,
-    /// the publisher's latest record when the wait began.
+    /// Checks that a wait was for a record that exists, and that it covered everything up to
+    /// `head`, the publisher's latest record when the wait began.
     pub(in crate::sim) fn awaited(
         &mut self,
         sim: &Sim,
@@ -33,9 +32,11 @@ impl Judge {
         }
     }
 
-    /// Somebody was told who has applied a record: as many peers as it wanted, in as many zones, and each
-    /// of them has, or has dropped what it touched. A peer that took another name since is not asked after.
-    /// Where `only` the peers in one zone were told, nobody else counts.
+    /// Checks the result of a wait for acknowledgements.
+    ///
+    /// It must include the requested numbers of peers and zones, and each of those peers must have
+    /// applied the records or flushed what they affected. If the write targeted `only_zone`, no
+    /// peer outside that zone may count. The check is skipped if the writer has been renamed since.
     pub(in crate::sim) fn acked(
         &mut self,
         sim: &Sim,
@@ -49,7 +50,7 @@ impl Judge {
             return;
         };
         let upto = acks.seq.min(writes.len() as u64);
-        // What a peer says has travelled; what it flushed meanwhile does not make it true.
+        // An acknowledgement takes time to arrive, so a flush after it was sent cannot justify it.
         let then = sim.now().saturating_sub(TRAVEL_LEAST);
         let nothing = RangeSet::new();
         let has_all = |&life: &PeerAt| {
@@ -59,7 +60,7 @@ impl Judge {
         };
         let life_of = |ack: &Ack| {
             let lives = (0..self.known.len()).map(PeerAt);
-            // Where two processes had one name, the one that gave way has something behind it since.
+            // After a name conflict, the process that lost has a suffix on its name.
             let had_name = |name: &str| {
                 name.strip_prefix(&*ack.peer)
                     .is_some_and(|more| more.is_empty() || more.starts_with('~'))
@@ -89,7 +90,7 @@ impl Judge {
         }
     }
 
-    /// A process has left, and was told that somebody has all that it published.
+    /// Checks that another peer has all records of a process that left with confirmation.
     pub(super) fn left_confirmed(&mut self, sim: &Sim, at: PeerAt) {
         let origin = sim.node(at).origin();
         let Some(writes) = self.streams.get(&origin) else { return };
@@ -99,7 +100,7 @@ impl Judge {
             let mut gaps = applied.gaps(1, writes.len() as u64);
             gaps.all(|gap| self.missed(known, writes, gap, sim.now()) == 0)
         };
-        // A peer that has it may have died since.
+        // That peer may have crashed since, so dead processes count too.
         let mut others = self.known.iter().enumerate().filter(|&(other, _)| other != at.0);
         if !others.any(|(_, known)| has_all(known)) {
             self.find(sim, &format!("{at:?} left as confirmed, but no peer has all its records"));

@@ -1,8 +1,9 @@
-//! Values that several peers write together: which shares were written, which others took the place of which, and
-//! who has applied that.
+//! Checks merged (CRDT) values against the records that were issued and applied.
 //!
-//! In: records as they are numbered and applied. Out: what is wrong with what all holders show in the end. Each
-//! write brings a number of its own, and a share has the numbers of all writes that it is made of.
+//! The model tracks each writer's *contributions*, which earlier contributions each one replaces,
+//! and which replicas have applied it. Every write carries a unique number, and a contribution
+//! contains the numbers of all writes merged into it. At the end of a run, the converged state is
+//! compared with the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,36 +16,36 @@ use crate::sim::options::{Note, PeerAt};
 /// The namespace of merged values.
 pub(in crate::sim) const NAMESPACE: &str = "merged";
 
-/// A key, and one of its fields.
+/// A key and one of its fields.
 type Place = (Vec<u8>, Vec<u8>);
 
 #[derive(Debug)]
 struct Share {
     place: Place,
     numbers: BTreeSet<u32>,
-    /// Which of two shares of a field is newer.
+    /// Orders the contributions to a field. The greater one is newer.
     stamp: (u64, Origin),
     replaced: Vec<RecordRange>,
-    /// Holders that have numbered or applied it.
+    /// The replicas that have issued or applied it.
     known_to: BTreeSet<PeerAt>,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::sim) struct SharedValues {
     texts: Texts,
-    /// Processes that hold all of the namespace.
+    /// The processes whose replica is synchronised.
     holders: BTreeSet<PeerAt>,
-    /// Those without numbers only take away.
+    /// Contributions by origin and sequence number. Those without numbers are removals.
     shares: BTreeMap<(Origin, u64), Share>,
 }
 
-/// The numbers that a value has, four bytes each.
+/// Decodes a value as a set of four-byte write numbers.
 pub(in crate::sim) fn numbers_in(value: &[u8]) -> BTreeSet<u32> {
     value.as_chunks().0.iter().map(|bytes| u32::from_le_bytes(*bytes)).collect()
 }
 
 impl SharedValues {
-    /// A process begins to hold the namespace, and has nothing that it had before.
+    /// Records that a process has opened the namespace with an empty replica.
     pub(in crate::sim) fn opened(&mut self, at: PeerAt) {
         for share in self.shares.values_mut() {
             share.known_to.remove(&at);
@@ -53,7 +54,7 @@ impl SharedValues {
         self.texts.forget(at);
     }
 
-    /// It says that it has all.
+    /// Records that a process's replica reports being synchronised.
     pub(in crate::sim) fn is_whole(&mut self, at: PeerAt) {
         self.holders.insert(at);
     }
@@ -74,8 +75,9 @@ impl SharedValues {
         });
     }
 
-    /// What is wrong with what all holders show, if anything. `newest` says that of a field's shares only the newest
-    /// is shown.
+    /// Checks the converged `state` of the replicas and returns the first violation.
+    ///
+    /// If `last_writer_wins` is set, a field shows only its newest contribution.
     pub(in crate::sim) fn check(
         &self,
         live: &[PeerAt],

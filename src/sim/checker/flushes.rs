@@ -1,7 +1,5 @@
-//! What a flush promises: which versions may not be served after it, and which writes it makes up for.
-//!
-//! In: flushes, in the order of everything the judge saw. Out: the least versions that a peer may serve, and whether a write that
-//! it never applied is covered.
+//! Models flushes: the versions that a peer may no longer serve afterwards, and the unapplied
+//! writes that a flush covers.
 
 use std::time::Duration;
 
@@ -15,8 +13,11 @@ use super::{Judge, Known, What, Write};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 
-/// Whether a range is still in a log, but all members that a peer has are past it without having any of it. So it is
-/// for one that is cut off with joiners: they took the stream up later, and will never fetch what was before.
+/// Returns whether a range is still in some log, but cannot be fetched from any member that `peer`
+/// knows.
+///
+/// This happens when a peer is partitioned with only joining peers. They adopted the stream after
+/// the range and will never fetch it.
 fn is_out_of_reach(sim: &Sim, at: PeerAt, StreamRange { origin, lo, hi }: StreamRange) -> bool {
     let members = sim.live_at(at);
     let others = sim.live().filter(|&other| other != at).map(|other| sim.node(other));
@@ -28,7 +29,7 @@ fn is_out_of_reach(sim: &Sim, at: PeerAt, StreamRange { origin, lo, hi }: Stream
 }
 
 impl Judge {
-    /// A flush is judged at its first part, when it was decided, and counted at its last.
+    /// Classifies a flush at its first step, when it was decided, and counts it at its last.
     fn count_flush(&mut self, sim: &Sim, at: PeerAt, flush: &Flush) {
         let this = (at, flush.reason);
         if !self.flushing.contains(&this) {
@@ -52,7 +53,8 @@ impl Judge {
         let shards = shards.union(flush.now.everywhere());
         let order = self.order;
         self.known(at).flushed.push((order, sim.now(), shards));
-        // Who joins begins where the others are. What they may still have of a change that nobody has published, it may get.
+        // A joining peer starts at the other peers' positions. With single-flight loads, it may
+        // then get a value from them that predates a change that has not been published.
         let newest = if self.loads_once && flush.reason == FlushReason::Joined {
             self.taken_up(sim, at)
         } else {
@@ -69,7 +71,7 @@ impl Judge {
         }
     }
 
-    /// By key: the newest version among the writes that a peer counts as applied.
+    /// Returns, for each key, the newest version among the writes that a peer considers applied.
     fn taken_up(&self, sim: &Sim, at: PeerAt) -> Vec<u32> {
         let mut newest = vec![0; self.truth.len()];
         for (&origin, writes) in &self.streams {
@@ -92,7 +94,8 @@ impl Judge {
         newest
     }
 
-    /// Whether a process flushed what a write could have touched, after it was published and by some time.
+    /// Returns whether a process flushed everything that `write` could affect, after it was
+    /// published and no later than `deadline`.
     pub(super) fn is_flushed(&self, known: &Known, write: &Write, by: Duration) -> bool {
         let later = known.flushed.iter().rev().take_while(|(order, ..)| *order > write.order);
         let mut flushed = later.filter(|(_, at, _)| *at <= by).map(|(.., shards)| shards);
@@ -101,9 +104,9 @@ impl Judge {
                 let shard = shard_of(KeyHash(self.hashes[key as usize]));
                 flushed.any(|shards| shards.contains(shard))
             }
-            // Whoever misses it copies what came of it.
+            // A replica that misses the record recovers the value through anti-entropy.
             What::Held => true,
-            // What drops nothing, as a keep-alive, can be missed.
+            // Missing a record that invalidates nothing, such as a lease renewal, is harmless.
             What::Broad(_, place) => {
                 self.broad[place as usize].iter().all(|&then| then == 0)
                     || flushed.fold(ShardSet::NONE, |all, shards| all.union(shards)).is_all()

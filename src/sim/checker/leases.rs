@@ -1,7 +1,7 @@
-//! What the judge knows of leases: which are alive at which peer, and until when, in true time.
+//! Models which leases are live at each peer, to check hits on entries attached to them.
 //!
-//! In: what applications say of leases at their own peer, and what peers apply of others. Out: what is wrong
-//! about a hit of something that hangs on a lease.
+//! The model is updated by a peer's own lease operations and by the lease records that it applies.
+//! Expiry is tracked in true time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,21 +14,22 @@ use weft_proto::wire::record::RecordKind;
 use crate::sim::options::{Note, PeerAt};
 use crate::sim::world::Sim;
 
-/// A lease at one peer, from when it began there, or began anew.
+/// One uninterrupted grant of a lease at one peer.
 #[derive(Clone, Copy, Debug)]
 struct Life {
-    /// By the peer's clock, as what was stored knows when that was.
+    /// When the grant began, on the peer's clock, because entries record their creation on that
+    /// clock.
     since: Instant,
-    /// Its last keep-alive arrived a lifetime before.
+    /// The true time of expiry: one lifetime after the last renewal arrived.
     until: Duration,
 }
 
-/// See the module. Leases that were revoked are not here.
+/// The latest grant of each lease at each peer. Revoked leases are removed.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct Leases(BTreeMap<(PeerAt, Vec<u8>), Life>);
 
 impl Leases {
-    /// A record about a lease takes effect at a peer.
+    /// Applies a grant, renewal or revocation at a peer.
     pub(in crate::sim) fn arrived(&mut self, sim: &Sim, at: PeerAt, lease: LeaseRecord<'_>) {
         let (now, place) = (sim.now(), (at, lease.name.to_vec()));
         if lease.lifetime_ms == 0 {
@@ -54,7 +55,8 @@ impl Leases {
         });
     }
 
-    /// What is wrong when a peer returns something that hangs on a lease, and was stored `since`.
+    /// Checks a hit on an entry that was stored at `stored_at` and is attached to the lease `name`.
+    /// Returns a description of the lease if the entry should be gone.
     pub(in crate::sim) fn complaint(
         &self,
         sim: &Sim,

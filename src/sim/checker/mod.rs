@@ -1,13 +1,14 @@
-//! The judge: knows what was written and when, watches what each peer applies and serves, and holds
-//! both against what the mesh promises. It never asks a peer for its opinion, only how far it says to be,
-//! and holds it to that.
+//! Invariant checker for randomised runs.
 //!
-//! In: writes as the application makes them, notes of what peers did, hits. Out: findings.
+//! The checker keeps its own model of what was written and when. It observes the records that each
+//! peer applies and the values that each peer serves, and reports a *finding* when they violate a
+//! guarantee of the mesh. It never relies on a peer's own assessment: the progress that a peer
+//! reports is verified against the model.
 //!
-//! The source of truth has a version for each key, which every write raises. A peer that has
-//! applied a record, or has flushed, can't serve an older version any more; a record counts as lost
-//! when a peer that survives has applied or issued it, and another neither applied it nor flushed
-//! after it was published.
+//! The simulated source has a version for each key, which every write increments. A peer that has
+//! applied a record, or has flushed, must not serve an older version. A record is *lost* if a
+//! surviving peer has issued or applied it, and another has neither applied it nor flushed after it
+//! was published.
 
 mod confirmations;
 pub(super) mod crdt;
@@ -35,87 +36,88 @@ use self::staleness::Replaced;
 use super::options::{Note, PeerAt};
 use super::world::Sim;
 
-/// Findings that are written out; more only repeat them.
+/// The number of findings to keep. Further ones tend to repeat them.
 const FINDINGS_MAX: usize = 8;
 
-/// Keys from this one on change in groups only.
+/// Keys from this number on are only written in groups.
 pub(super) const GROUPED: u32 = 256;
 
-/// What one write was.
+/// The target of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum What {
-    /// A key, and the version it got.
+    /// A key and its new version.
     Key(u32, u32),
-    /// Many keys at once; the place among the remembered versions of all keys.
+    /// Many keys at once, with an index into [`Checker::bulk_versions`].
     Broad(RecordKind, u32),
-    /// A value that the mesh holds.
+    /// A replicated value.
     Held,
 }
 
-/// What an invalidation of a key says beside it.
+/// The options of a key invalidation.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Says {
-    /// It may be numbered before others that wait.
+    /// Whether it may be sequenced ahead of records that were queued earlier.
     pub(super) goes_ahead: bool,
-    /// The old value may be shown, with a mark.
+    /// Whether the old value may still be served, marked as stale.
     pub(super) is_soft: bool,
-    /// Only the peers in this zone drop the key. Its source has not changed.
+    /// The only zone whose peers drop the key. The source is unchanged in that case.
     pub(super) zone: Option<&'static str>,
 }
 
-/// A write, from the moment its publishing returned.
+/// A write whose publish call has returned.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     says: Says,
     what: What,
-    /// Its place in the order of everything the judge saw.
+    /// The position in the total order of events that the checker has observed.
     order: u64,
-    /// Its place among all that was published.
+    /// The index into [`Checker::publishes`].
     publish: usize,
 }
 
-/// A write of one key, for the bound on staleness.
+/// A write of one key, as needed to check the staleness bound.
 #[derive(Clone, Copy, Debug)]
 struct Publish {
-    /// When publishing returned.
+    /// When the publish call returned.
     at: Duration,
     version: u32,
     by: PeerAt,
-    /// Its stream: a process that has to take another name goes on in another one.
+    /// The stream of the record. A process that is renamed continues in a new stream.
     origin: Origin,
-    /// Processes that have applied it, a bit for each.
+    /// A bit set of the processes that have applied it.
     held: u128,
-    /// Whether the writer was part of the mesh: who has not met it is not bound by the bound.
+    /// Whether the staleness bound covers this write, which requires that the writer had joined the
+    /// mesh and targeted no zone.
     counts: bool,
 }
 
-/// What the judge knows of one process.
+/// The checker's model of one process.
 #[derive(Debug, Default)]
 struct Known {
-    /// Published and not numbered yet.
+    /// Writes that are published but have no sequence number yet.
     pending: VecDeque<Write>,
     applied: BTreeMap<Origin, RangeSet>,
-    /// By key: nothing older may be served.
+    /// For each key, the oldest version that may be served.
     least: Vec<u32>,
-    /// By key: nothing older may be shown, not even with a mark.
+    /// For each key, the oldest version that may be served even when marked as stale.
     least_shown: Vec<u32>,
-    /// By key: the newest that it published itself.
+    /// For each key, the newest version that this process published.
     own: Vec<u32>,
-    /// Whether it has ever been part of a mesh of others.
+    /// Whether it has ever been in a mesh with other peers.
     joined: bool,
-    /// Who has seen it live, or was seen by it, and when first.
+    /// The processes that it has seen alive or been seen by, with the time of first contact.
     met: BTreeMap<PeerAt, Duration>,
-    /// Another process has started under its name.
+    /// Set once another process has started under the same name.
     replaced: Option<Replaced>,
-    /// When it began: its caches were empty until then.
+    /// The position of its start in the event order. Its caches were empty until then.
     born: u64,
     born_at: Duration,
-    /// Shards that were flushed, when in the order of all, and at what time.
+    /// Its flushes: the position in the event order, the time and the flushed hash shards.
     flushed: Vec<(u64, Duration, ShardSet)>,
 }
 
 impl Known {
-    /// Nothing older of a key may be served from now on.
+    /// Forbids serving versions of `key` older than `version` from now on.
     fn drop_before(&mut self, (key, version): (u32, u32), says: Says) {
         let least = &mut self.least[key as usize];
         *least = version.max(*least);
@@ -126,7 +128,7 @@ impl Known {
     }
 }
 
-/// What was written, what each peer may still serve, and what was found wrong.
+/// A model of the source and of each peer, and the violations found so far.
 #[derive(Debug)]
 pub(super) struct Judge {
     /// The version of each key at the source.
@@ -134,45 +136,47 @@ pub(super) struct Judge {
     hashes: Vec<u64>,
     hasher: KeyHasher,
     namespace: Namespace,
-    /// For each write of many keys: the version that each had then, or 0 where it was not covered.
+    /// For each bulk invalidation, the version that each key had then, or 0 if it was not covered.
     broad: Vec<Vec<u32>>,
     streams: BTreeMap<Origin, Vec<Write>>,
     known: Vec<Known>,
     order: u64,
+    /// The current batch: the kind and hash of each record, and whether it has high priority.
     scratch: Vec<(RecordKind, u64, bool)>,
     publishes: Vec<Publish>,
-    /// By key: the places of what was published of it, in order.
+    /// For each key, the indices of its writes in `publishes`, in order.
     by_key: Vec<Vec<usize>>,
-    /// How old a hit may be.
+    /// The staleness bound of the caches.
     max_staleness: Duration,
-    /// Who misses a key may get what another peer has.
+    /// Whether a cache miss may be served from another peer's cache.
     pub(super) loads_once: bool,
     pub(super) leases: Leases,
     pub(super) held: HeldValues,
     pub(super) shared: SharedValues,
     pub(super) bound_violations: u64,
-    /// Reads that saw the time before their token.
+    /// The number of reads that returned a value older than their consistency token.
     pub(super) tokens_broken: u64,
     pub(super) published: u64,
-    /// Entries that processes took back from those before them.
+    /// The number of entries restored from snapshots.
     pub(super) restored: u64,
     pub(super) lost: u64,
-    /// Flushes of joiners, and of ranges that nobody had.
+    /// The number of flushes by joining peers, and of flushes caused by unrecoverable records.
     pub(super) flushes: [u64; 2],
-    /// Those of the second kind, but for the flushes of peers that were cut off with joiners.
+    /// The number of flushes of the second kind, excluding those of peers that were partitioned
+    /// with only joining peers.
     pub(super) avoidable_flushes: u64,
-    /// The ranges that peers are flushing for.
+    /// The flushes in progress.
     flushing: Vec<(PeerAt, FlushReason)>,
     pub(super) stale: u64,
     pub(super) findings: Vec<String>,
 }
 
-/// The bit of a process; runs have far fewer than there are bits.
+/// Returns the bit of a process in a bit set. Runs have far fewer than 128 processes.
 const fn bit(at: PeerAt) -> u128 {
     1 << (at.0 % 128)
 }
 
-/// The key of a number, as the application spells it.
+/// Returns the cache key for a key number.
 pub(super) fn key_text(key: u32) -> String {
     format!("{}-{key}", if key < GROUPED { "item" } else { "group" })
 }
@@ -215,6 +219,7 @@ impl Judge {
         }
     }
 
+    /// Records a violation at the current virtual time.
     pub(super) fn find(&mut self, sim: &Sim, finding: &str) {
         if self.findings.len() < FINDINGS_MAX {
             self.findings.push(format!("at {:.6} s: {finding}", sim.now().as_secs_f64()));
@@ -234,7 +239,7 @@ impl Judge {
         &mut self.known[at.0]
     }
 
-    /// A process starts, with empty caches.
+    /// Records that a process has started, with empty caches.
     pub(super) fn born(&mut self, sim: &Sim, at: PeerAt) {
         let order = self.order;
         let known = self.known(at);
@@ -242,24 +247,24 @@ impl Judge {
         self.replace_namesakes(sim, at);
     }
 
-    /// The source changes; returns the new version.
+    /// Changes a key at the source and returns its new version.
     pub(super) fn commit(&mut self, key: u32) -> u32 {
         let version = &mut self.truth[key as usize];
         *version += 1;
         *version
     }
 
-    /// What the source says now.
+    /// Returns the current version of a key at the source.
     pub(super) fn read_source(&self, key: u32) -> u32 {
         self.truth[key as usize]
     }
 
-    /// A peer's publishing of a version has returned.
+    /// Records that a peer has published an invalidation for `version` of `key`.
     pub(super) fn published(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
         self.published_saying(sim, at, (key, version), Says::default());
     }
 
-    /// The same, with what it says beside.
+    /// Like [`Self::published`], with options.
     pub(super) fn published_saying(
         &mut self,
         sim: &Sim,
@@ -284,19 +289,19 @@ impl Judge {
         }
     }
 
-    /// By key: the newest that a peer published itself.
+    /// Returns, for each key, the newest version that a peer has published.
     pub(super) fn published_by(&mut self, at: PeerAt) -> Vec<u32> {
         self.known(at).own.clone()
     }
 
-    /// A peer's publishing of something that covers many keys has returned.
+    /// Records that a peer has published an invalidation of all keys for which `covers` holds.
     pub(super) fn published_broad(
         &mut self,
         at: PeerAt,
         kind: RecordKind,
         covers: impl Fn(u32) -> bool,
     ) {
-        let place = u32::try_from(self.broad.len()).expect("invariant: such writes are rare");
+        let place = u32::try_from(self.broad.len()).expect("bulk invalidation count fits in u32");
         let then = (0..).zip(&self.truth);
         self.broad.push(then.map(|(key, &now)| if covers(key) { now } else { 0 }).collect());
         self.note_write(at, What::Broad(kind, place), Says::default());
@@ -315,6 +320,7 @@ impl Judge {
         self.known(at).pending.push_back(Write { says, what, order, publish });
     }
 
+    /// Raises a peer's minimum versions to those of a bulk invalidation.
     fn raise_covered(&mut self, at: PeerAt, place: u32) {
         self.known(at);
         let Known { least, least_shown, .. } = &mut self.known[at.0];
@@ -325,8 +331,8 @@ impl Judge {
         }
     }
 
-    /// A peer served a version to who came with a token: it is not older than what the token's
-    /// peer had published of the key.
+    /// Checks that a read with a consistency token returned at least `min_version`, the version
+    /// that the token's issuer had published.
     pub(super) fn hit_with_token(
         &mut self,
         sim: &Sim,
@@ -343,18 +349,19 @@ impl Judge {
         }
     }
 
-    /// A peer served a version.
+    /// Checks a cache hit against the peer's applied invalidations and the staleness bound.
     pub(super) fn hit(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
         self.stored(sim, at, key, version);
         self.check_bound(sim, at, key, version);
     }
 
-    /// How often a peer's caches were flushed.
+    /// Returns the number of times that a peer's caches were flushed.
     pub(super) fn flushes_of(&mut self, at: PeerAt) -> usize {
         self.known(at).flushed.len()
     }
 
-    /// A peer stored a version that it loaded, which need not be young enough to be served.
+    /// Checks a version that a peer has stored. Unlike a hit, it is exempt from the staleness
+    /// bound.
     pub(super) fn stored(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
         let least = self.known(at).least[key as usize];
         if version < least {
@@ -372,7 +379,7 @@ impl Judge {
         }
     }
 
-    /// A peer showed a version, and said that it is out of date.
+    /// Checks a version that a peer served marked as stale.
     pub(super) fn shown(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
         let least = self.known(at).least_shown[key as usize];
         if version < least {
@@ -384,13 +391,13 @@ impl Judge {
         }
     }
 
-    /// The least version that a read may give which is called at a peer now.
+    /// Returns the oldest version that a read starting now at `peer` may return.
     pub(super) fn floor(&mut self, sim: &Sim, at: PeerAt, key: u32) -> u32 {
         let least = self.known(at).least[key as usize];
         self.overdue(sim, at, key, least).map_or(least, |publish| publish.version)
     }
 
-    /// A load gave a version to a caller who may not see anything below `floor`.
+    /// Checks that a load returned at least version `floor` to its caller.
     pub(super) fn loaded(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32, floor: u32) {
         if version < floor {
             let key = key_text(key);
@@ -399,6 +406,7 @@ impl Judge {
         }
     }
 
+    /// Updates the model with an event at a peer.
     pub(super) fn note(&mut self, sim: &Sim, note: &Note) {
         self.order += 1;
         self.leases.note(sim, note);
@@ -420,7 +428,7 @@ impl Judge {
         }
     }
 
-    /// The records of a batch: what each removes.
+    /// Decodes the records of a batch into `scratch`.
     fn open(&mut self, arrival: &Arrival) {
         self.scratch.clear();
         let (scratch, hasher) = (&mut self.scratch, &self.hasher);
@@ -428,12 +436,12 @@ impl Judge {
         arrival.body.for_each_run(|run| {
             hashes.clear();
             if run.kind == RecordKind::Value {
-                // Of another namespace: see `held`.
+                // Replicated values belong to another namespace and are checked in `replicated`.
                 return scratch.extend((0..run.records.len()).map(|_| (run.kind, 0, false)));
             }
             let mut kind = run.kind;
             match &run.records {
-                // It drops its key, whatever comes with it.
+                // A pushed value also invalidates its key.
                 Records::Texts(texts) if kind == RecordKind::Push => {
                     kind = RecordKind::Key;
                     hashes.extend(texts.iter().map(|text| hasher.hash(split_message(text).0).0));
@@ -516,8 +524,8 @@ impl Judge {
         self.known(at).applied.entry(arrival.origin).or_default().insert(first, last);
     }
 
-    /// How many of the writes `lo..=hi`, which a process has not applied, its caches may have been older than
-    /// at some time.
+    /// Returns how many of the unapplied writes `lo..=hi` could have left a process's caches stale:
+    /// those published after it started and not covered by a flush by `deadline`.
     fn missed(
         &self,
         known: &Known,
@@ -531,15 +539,15 @@ impl Judge {
         gap.iter().filter(stale).count()
     }
 
-    /// Whether a process has applied the last record that another one published.
+    /// Returns whether a process has applied the latest record of `origin`.
     pub(super) fn has_last_of(&self, at: PeerAt, origin: Origin) -> bool {
         let Some(writes) = self.streams.get(&origin) else { return false };
         let applied = self.known.get(at.0).and_then(|known| known.applied.get(&origin));
         applied.is_some_and(|applied| applied.contains(writes.len() as u64))
     }
 
-    /// Records that a survivor has and another lacks, neither applied nor covered by a flush: how
-    /// many, and the first of them.
+    /// Counts the records that one survivor has and another has neither applied nor covered with a
+    /// flush. Also returns a description of the first.
     pub(super) fn missing(&mut self, live: &[PeerAt]) -> (u64, Option<String>) {
         let mut count = 0;
         let mut first = None;

@@ -1,7 +1,7 @@
-//! Values that the mesh holds: what was written, by its records, and what each process has applied of it.
+//! Checks last-writer-wins replicated values against the records that were issued and applied.
 //!
-//! In: records as they are numbered and applied, and what a deleter was shown. Out: what is wrong with what all
-//! holders show in the end.
+//! The model tracks each write, the replicas that have applied it, and the values that each
+//! deletion had observed. At the end of a run, the converged state is compared with the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,23 +13,23 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use crate::sim::options::{Note, PeerAt};
 
-/// The namespace of values that are written one by one.
+/// The namespace of last-writer-wins values.
 pub(in crate::sim) const NAMESPACE: &str = "carts";
 
-/// A write, from its record.
+/// A write, as decoded from its record.
 #[derive(Clone, Debug)]
 struct Write {
-    /// The version, and whose it is: the greater one stays.
+    /// The version, whether it is a clear, and the origin. The greater stamp wins.
     stamp: (u64, bool, Origin),
-    /// None where all are meant.
+    /// `None` for a clear.
     key: Option<Vec<u8>>,
-    /// The number that the value begins with; none where it deletes.
+    /// The unique number at the start of the value, or `None` for a deletion or clear.
     number: Option<u32>,
-    /// Holders that have numbered or applied it.
+    /// The replicas that have issued or applied it.
     known_to: BTreeSet<PeerAt>,
 }
 
-/// What a deleter was shown when it called.
+/// A delete or clear call, with the values that its replica had at the time.
 #[derive(Debug)]
 struct Deletion {
     at: PeerAt,
@@ -41,17 +41,17 @@ struct Deletion {
 pub(in crate::sim) struct HeldValues {
     texts: Texts,
     numbers: u32,
-    /// Processes that hold all of the namespace.
+    /// The processes whose replica is synchronised.
     holders: BTreeSet<PeerAt>,
     writes: BTreeMap<(Origin, u64), Write>,
-    /// Deletions that have no number yet, in order.
+    /// Deletions that have no sequence number yet, in call order.
     pending: Vec<Deletion>,
-    /// By the record of a deletion: values that its writer had seen.
+    /// For each deletion record, the values that its writer had observed.
     deleted: BTreeMap<(Origin, u64), BTreeSet<u32>>,
 }
 
 impl HeldValues {
-    /// A process begins to hold the namespace, and has nothing that it had before.
+    /// Records that a process has opened the namespace with an empty replica.
     pub(in crate::sim) fn opened(&mut self, at: PeerAt) {
         for write in self.writes.values_mut() {
             write.known_to.remove(&at);
@@ -60,18 +60,19 @@ impl HeldValues {
         self.holders.remove(&at);
     }
 
-    /// It says that it has all. What it was told before need not outlive those who told it.
+    /// Records that a process's replica reports being synchronised. Writes that it applied before
+    /// then need not outlive the peers that sent them.
     pub(in crate::sim) fn is_whole(&mut self, at: PeerAt) {
         self.holders.insert(at);
     }
 
-    /// Each value begins with a number of its own.
+    /// Returns a unique number with which to start a value.
     pub(in crate::sim) fn next_number(&mut self) -> u32 {
         self.numbers += 1;
         self.numbers
     }
 
-    /// An application deletes a key, or all, and its peer shows these values of it.
+    /// Records a deletion of `key`, or a clear if it is `None`, that observed the given values.
     pub(in crate::sim) fn deletes(
         &mut self,
         at: PeerAt,
@@ -88,7 +89,7 @@ impl HeldValues {
         texts.each_value((at, arrival), NAMESPACE, |seq, record| {
             let place = (arrival.origin, seq);
             if record.change == ValueChange::Cut {
-                return; // it says nothing of the value
+                return; // this record does not change the value
             }
             let is_new = !self.writes.contains_key(&place);
             let write = self.writes.entry(place).or_insert_with(|| {
@@ -98,7 +99,7 @@ impl HeldValues {
                 };
                 let clears = record.change == ValueChange::Clear;
                 Write {
-                    // What clears takes along those with an equal version.
+                    // A clear wins over writes with the same version.
                     stamp: (record.version, clears, arrival.origin),
                     key: (!clears).then(|| record.key.to_vec()),
                     number: number.map(u32::from_le_bytes),
@@ -117,7 +118,7 @@ impl HeldValues {
         });
     }
 
-    /// What is wrong with what all holders show, if anything.
+    /// Checks the converged `state` of the replicas and returns the first violation.
     pub(in crate::sim) fn check(
         &self,
         live: &[PeerAt],
@@ -155,7 +156,7 @@ impl HeldValues {
             let newest = about().filter(survives).max_by_key(|write| write.stamp);
             let Some(newest) = newest else { continue };
             let Some(wanted) = newest.number else { continue };
-            // What only the dead have applied may have been copied from them.
+            // A write that only crashed peers applied may have been copied from them.
             let version = shown.get(key).map(|number| stamps[number]);
             let is_deleted_by_dead = || about().any(|write| write.stamp > newest.stamp);
             if version < Some(newest.stamp) && !is_deleted_by_dead() {
@@ -167,21 +168,21 @@ impl HeldValues {
     }
 }
 
-/// Long texts, as far as each process has applied their pieces.
+/// Reassembles fragmented value records, separately for each process.
 #[derive(Debug, Default)]
 pub(super) struct Texts(BTreeMap<(PeerAt, Origin, u32), Pieces>);
 
-/// By their places: the numbers of their records, and what they say.
+/// The sequence number and payload of each fragment, by fragment index.
 type Pieces = BTreeMap<u16, (u64, Vec<u8>)>;
 
 impl Texts {
-    /// A process begins anew.
+    /// Discards the fragments that a process has received.
     pub(super) fn forget(&mut self, at: PeerAt) {
         self.0.retain(|(of, ..), _| *of != at);
     }
 
-    /// Shows each record about a value of a namespace that a process has applied, with its number; what travels in
-    /// pieces with its last one.
+    /// Calls `visit` with each value record of `namespace` in a batch, and its sequence number. A
+    /// fragmented record is visited once it is complete, with the number of its last fragment.
     pub(super) fn each_value(
         &mut self,
         (at, arrival): (PeerAt, &Arrival),
@@ -210,7 +211,7 @@ impl Texts {
                     let last = pieces.values().map(|(seq, _)| *seq).max();
                     let text =
                         pieces.values().map(|(_, text)| &text[..]).collect::<Vec<_>>().concat();
-                    let record = ValueRecord::read(&text).expect("invariant: whole again");
+                    let record = ValueRecord::read(&text).expect("reassembled record is valid");
                     visit(last.unwrap_or_default(), &record);
                 }
             }

@@ -1,7 +1,8 @@
-//! The bound on staleness: which versions are too old to be served, and by whom.
+//! Checks bounded staleness: no hit may return a version that was overwritten longer ago than the
+//! bound.
 //!
-//! In: what was published and when, and which processes have met. Out: a finding for each hit that the
-//! bound forbids.
+//! The guarantee has exceptions that depend on which processes have been in contact, so this module
+//! also tracks contacts and duplicate names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,22 +13,22 @@ use super::{Judge, Publish, bit, key_text};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 
-/// So long at least peers wait for a process whose name another has taken: three seconds, on the
-/// fastest clock.
+/// The minimum time that peers wait for a process whose name was taken over: three seconds, as
+/// measured by the fastest clock.
 const REPLACED_AWAITED: Duration = Duration::from_millis(2_700);
 
-/// A process that ran when another started under its name.
+/// A process that was still running when another started under its name.
 #[derive(Debug)]
 pub(super) struct Replaced {
     since: Duration,
-    /// The stream that it had then.
+    /// Its stream at that time.
     origin: Origin,
-    /// Who has met it with another stream, and when first.
+    /// The peers that have since seen it with a new stream, and when each first did.
     met_again: BTreeMap<PeerAt, Duration>,
 }
 
 impl Judge {
-    /// No hit is older than the bound: nothing newer was published so long ago.
+    /// Checks that no newer version was published longer ago than the staleness bound.
     pub(super) fn check_bound(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
         let newer = self.overdue(sim, at, key, version);
         if let Some(Publish { at: when, version: newer, by, .. }) = newer {
@@ -41,13 +42,14 @@ impl Judge {
         }
     }
 
-    /// What was published above a version for so long that the bound forbids that version.
+    /// Returns a write newer than `version` that is old enough for the bound to forbid `version`.
     pub(super) fn overdue(&self, sim: &Sim, at: PeerAt, key: u32, version: u32) -> Option<Publish> {
         let since = sim.now().checked_sub(self.max_staleness)?;
         self.newer(sim, at, (key, version), since)
     }
 
-    /// A process has this version, which an earlier one may have saved: nothing newer was published before it began.
+    /// Checks a version that a process may have restored from a snapshot: no newer one may have
+    /// been published before the process started.
     pub(in crate::sim) fn restored(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
         let since = self.known[at.0].born_at;
         if let Some(Publish { at: when, version: newer, by, .. }) =
@@ -62,8 +64,10 @@ impl Judge {
         }
     }
 
-    /// What was published above a version before a moment. What only a process knew that died is lost with it, and a bound that
-    /// is said to leave somebody out does.
+    /// Returns the latest write newer than `version` that was published before `since`.
+    ///
+    /// Ignores writes that were lost with the only processes that had them, and writes by an origin
+    /// that the reader's horizon reports as excluded.
     fn newer(
         &self,
         sim: &Sim,
@@ -85,7 +89,7 @@ impl Judge {
         newer.filter(|publish| publish.at < since && publish.version > version).find(survives)
     }
 
-    /// One process sees another live, as a member.
+    /// Records that `peer` sees `member` as alive.
     pub(super) fn meet(&mut self, sim: &Sim, at: PeerAt, member: PeerId) {
         let now = sim.now();
         let is_it = |&by: &PeerAt| sim.is_alive(by) && sim.node(by).origin().peer == member;
@@ -95,7 +99,7 @@ impl Judge {
         }
     }
 
-    /// A process starts: those that run under its name are replaced.
+    /// Marks the running processes that have the same name as `new` as replaced.
     pub(super) fn replace_namesakes(&mut self, sim: &Sim, new: PeerAt) {
         for old in sim.live().filter(|&old| old != new) {
             let origin = sim.node(old).origin();
@@ -106,7 +110,8 @@ impl Judge {
         }
     }
 
-    /// A process hears of a member, which may be one that was replaced.
+    /// Records that `peer` has learned of `member`, in case that is a replaced process with a new
+    /// stream.
     pub(super) fn meet_replaced(&mut self, sim: &Sim, at: PeerAt, member: Origin) {
         if let Some(by) = sim.live().find(|&by| sim.node(by).origin() == member)
             && let Some(replaced) = &mut self.known(by).replaced
@@ -116,8 +121,8 @@ impl Judge {
         }
     }
 
-    /// Whether the writer was replaced, and unheard of for so long that the reader had to take that
-    /// for a restart. What it publishes after they have met again counts.
+    /// Returns whether the writer was replaced, and then stayed silent until the reader had to
+    /// assume a restart. Writes published after they are in contact again are not exempt.
     fn passes_for_dead(&self, sim: &Sim, at: PeerAt, publish: &Publish) -> bool {
         self.known[publish.by.0].replaced.as_ref().is_some_and(|replaced| {
             let unheard_until = replaced.met_again.get(&at).copied().unwrap_or_else(|| sim.now());
@@ -127,8 +132,8 @@ impl Judge {
         })
     }
 
-    /// Whether two processes were in two meshes then that had never met: those who start again
-    /// together behind a split know of nobody beyond it.
+    /// Returns whether two processes were, at `time`, in separate meshes that had never been in
+    /// contact. Peers that restart together behind a partition know no peer beyond it.
     fn are_strangers(&self, one: PeerAt, other: PeerAt, then: Duration) -> bool {
         let mut met = BTreeSet::from([one]);
         let mut new = vec![one];

@@ -1,7 +1,8 @@
-//! Calls that take time: tokens for writes, and reads that wait until a peer is as far as a token.
+//! A minimal executor for the workload's asynchronous calls, such as loads and waits for
+//! consistency tokens or acknowledgements.
 //!
-//! They are futures of the real library. Completing one notes its number here, and it is
-//! polled next, still at the same moment; no runtime is needed.
+//! The calls are futures of the production library. A waker queues its call's ID, and the call is
+//! polled again at the same virtual instant, so no async runtime is needed.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -23,42 +24,43 @@ use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
 use crate::types::{LoadError, PublishError};
 
-/// Tokens that applications remember; older ones are replaced.
+/// The number of tokens that applications keep. The oldest is replaced first.
 const TOKENS_MAX: usize = 8;
-/// How long a reader is ready to wait for its token.
+/// The range of timeouts for calls that wait for a token or for acknowledgements.
 const PATIENCE: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_secs(4);
 
-/// Who is to have applied a write: so many peers, or all that are live, in so many zones.
+/// The required acknowledgements: the number of peers (`None` for all live ones) and of zones.
 type Wanted = (Option<usize>, usize);
 
-/// A token, and what its holder may not see the time before of.
+/// A consistency token, with the minimum versions that it guarantees.
 #[derive(Clone)]
 pub(super) struct HeldToken {
     token: ConsistencyToken,
     key: u32,
-    /// By key: the newest that the token's peer had published when it was asked for.
+    /// For each key, the newest version that the issuing peer had published when the token was
+    /// requested.
     least: Arc<[u32]>,
 }
 
 pub(super) type Answer<T, E> = Pin<Box<dyn Future<Output = Result<T, E>>>>;
 
-/// A call under way.
+/// A call in flight.
 pub(super) struct Call {
     pub(super) at: PeerAt,
     pub(super) does: Does,
 }
 
-/// What has to come of a read with a token.
+/// The expected result of a read with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expects {
     Anything,
-    /// Nothing is wrong with the mesh: the peer gets as far.
+    /// The mesh is healthy, so the peer must reach the token.
     Reached,
-    /// It can't have heard of the write.
+    /// The peer cannot have received the write, so the read must time out.
     Behind,
 }
 
-/// A look at the source that takes its time.
+/// A read from the source that completes later.
 #[derive(Default)]
 pub(super) struct Reading {
     found: OnceLock<Item>,
@@ -66,7 +68,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// This is what it found. Nobody waits for it where another load was shared.
+    /// Completes the read. It has no waiters if the caller joined another in-flight load.
     pub(super) fn end(&self, found: Item) {
         self.found.get_or_init(|| found);
         let waiting = take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner));
@@ -87,27 +89,27 @@ impl Reading {
 }
 
 pub(super) enum Does {
-    /// Waits until others have applied what was just published.
-    /// `head` is the publisher's latest record at the time of the call.
+    /// Waits until other peers have applied what was just published. `head` is the publisher's
+    /// latest record at the time of the call.
     Ack {
         wanted: Wanted,
         only: Option<&'static str>,
         head: (Origin, Seq),
         answer: Answer<Acks, AckError>,
     },
-    /// Writes a value that the mesh holds.
+    /// Writes a replicated value.
     Hold { answer: Answer<(), ReplicatedError> },
-    /// Asks for a token of a write that was just published.
+    /// Requests a token for a write that was just published.
     Issue { key: u32, least: Arc<[u32]>, answer: Answer<ConsistencyToken, PublishError> },
-    /// Reads a key through the cache, for callers who may not see anything below these versions.
+    /// Reads a key through the cache. `floors` has the minimum version for each caller.
     Load { key: u32, floors: Vec<u32>, answer: Answer<Item, LoadError<Infallible>> },
-    /// Answers what another peer asks.
+    /// Serves another peer's load request.
     Answer { key: u32, answer: Pin<Box<dyn Future<Output = ()>>> },
-    /// Reads a key, not before the time of a token.
+    /// Reads a key with a consistency token.
     Read { key: u32, least: u32, expects: Expects, answer: Answer<Option<Item>, Behind> },
 }
 
-/// Numbers of calls that can go on.
+/// The IDs of the calls that are ready to be polled.
 #[derive(Debug, Default)]
 pub(super) struct Woken(Mutex<Vec<u32>>);
 
@@ -129,7 +131,7 @@ impl Wake for CallWaker {
 }
 
 impl Run {
-    /// The application asks for a token after a write.
+    /// Requests a consistency token after a write of `key`.
     pub(super) fn ask_for_token(&mut self, at: PeerAt, key: u32) {
         let least = self.judge.published_by(at).into();
         let answer = Box::pin(self.sim.token(at));
@@ -147,7 +149,7 @@ impl Run {
         ((peers, self.draw.below(3)), self.draw.time(PATIENCE))
     }
 
-    /// The application waits until some others have applied what was published.
+    /// Waits for acknowledgements of everything that a peer has published.
     pub(super) fn ask_for_acks(&mut self, at: PeerAt) {
         let ((peers, zones), timeout) = self.draw_wanted();
         let peers = peers.unwrap_or(1);
@@ -163,13 +165,14 @@ impl Run {
         });
     }
 
-    /// Invalidates a key whose source has changed, and waits until some others have applied that. Returns
-    /// whether anything was published: not where too few others live, or where the queue is full.
+    /// Invalidates a key whose source has changed, and waits for acknowledgements.
+    ///
+    /// Returns false if nothing was published, because too few peers are live or the queue is full.
     pub(super) fn invalidate_acked(&mut self, at: PeerAt, key: u32, version: u32) -> bool {
         let (wanted, timeout) = self.draw_wanted();
         let (cache, text) = (Arc::clone(&self.caches[at.0]), self.spelt[key as usize].clone());
         let queued = self.sim.queue(at).len();
-        // A call that waited for room would publish at a moment that the judge does not know.
+        // A call that waited for queue capacity would publish at a time unknown to the checker.
         if self.sim.queue(at).in_use() >= self.sim.queue(at).capacity() {
             return false;
         }
@@ -192,8 +195,8 @@ impl Run {
         is_published
     }
 
-    /// The peers in one zone are to load a key anew, whose source has not changed, and the application waits
-    /// until one of them has dropped it.
+    /// Invalidates an unchanged key in one zone only, and waits for one peer there to acknowledge
+    /// it.
     pub(super) fn drop_in_zone(&mut self, at: PeerAt) {
         let (key, zone) = (self.any_key(), *self.draw.pick(&ZONES));
         let timeout = self.draw.time(PATIENCE);
@@ -225,8 +228,8 @@ impl Run {
         }
     }
 
-    /// A member has come, or come back: the application waits until some have what was published, or
-    /// publishes something and waits for that.
+    /// Reacts to a member that joined or rejoined by waiting for acknowledgements, either of
+    /// earlier records or of a new invalidation.
     pub(super) fn greet(&mut self, at: PeerAt) {
         if !self.sim.is_alive(at) || self.sim.is_paused(at) || self.leaving.contains(&at) {
             return;
@@ -239,7 +242,7 @@ impl Run {
         self.invalidate_acked(at, key, version);
     }
 
-    /// A read with a token from anywhere.
+    /// Starts a read with a token, which any peer may have issued.
     pub(super) fn read_at_least(
         &mut self,
         at: PeerAt,
@@ -250,9 +253,9 @@ impl Run {
         let patience = patience.unwrap_or_else(|| self.draw.time(PATIENCE));
         let cache = Arc::clone(&self.caches[at.0]);
         let text = self.spelt[key as usize].clone();
-        // It travels as text, as in a header.
+        // Round-trip the token through text, as if it were sent in an HTTP header.
         let token: ConsistencyToken =
-            held.token.to_string().parse().expect("invariant: its own text");
+            held.token.to_string().parse().expect("token round-trips through text");
         let hasty = self.plan.plant == Some(Plant::TokensIgnored);
         let answer: Answer<Option<Item>, Behind> = Box::pin(async move {
             if hasty {
@@ -265,7 +268,8 @@ impl Run {
         self.call(Call { at, does: Does::Read { key, least, expects, answer } });
     }
 
-    /// A read that missed: it shares a load of the key, or begins one that ends with `reading`.
+    /// Handles a cache miss by joining an in-flight load, or starting one that ends with
+    /// `source_read`.
     pub(super) fn read_through(&mut self, at: PeerAt, key: u32, reading: Arc<Reading>) {
         let floor = self.judge.floor(&self.sim, at, key);
         if self.plan.plant == Some(Plant::LoadsShared) {
@@ -286,7 +290,7 @@ impl Run {
         self.call(Call { at, does: Does::Load { key, floors: vec![floor], answer } });
     }
 
-    /// A token that somebody holds, and a key to read with it.
+    /// Picks one of the kept tokens, and a key to read with it.
     pub(super) fn any_token(&mut self) -> Option<(HeldToken, u32)> {
         if self.tokens.is_empty() {
             return None;
@@ -296,7 +300,7 @@ impl Run {
         Some((held, key))
     }
 
-    /// The last token that was given.
+    /// Returns the most recently issued token.
     pub(super) fn last_token(&self) -> Option<HeldToken> {
         self.tokens.last().cloned()
     }
@@ -305,14 +309,14 @@ impl Run {
         let at = call.at;
         let id = self.free_calls.pop().unwrap_or_else(|| {
             self.calls.push(None);
-            u32::try_from(self.calls.len() - 1).expect("invariant: far fewer are under way")
+            u32::try_from(self.calls.len() - 1).expect("call count fits in u32")
         });
         self.calls[id as usize] = Some(call);
         self.go_on(id);
         self.sim.wake(at);
     }
 
-    /// Lets calls go on that can.
+    /// Polls every call that has been woken.
     pub(super) fn go_on_with_calls(&mut self) {
         while let Some(id) = self.woken.pop() {
             self.go_on(id);
@@ -324,7 +328,7 @@ impl Run {
         let waker = Waker::from(Arc::new(CallWaker { id, woken: Arc::clone(&self.woken) }));
         let mut context = Context::from_waker(&waker);
         let at = call.at;
-        // A dead process waits for nothing.
+        // Calls of a dead process are dropped.
         let is_done = !self.sim.is_alive(at)
             || match &mut call.does {
                 Does::Ack { wanted, only, head, answer } => {
@@ -346,7 +350,7 @@ impl Run {
                     }
                 }
                 Does::Answer { key, answer } => {
-                    // Another peer's application has asked for it.
+                    // The other peer's request counts as an access for the time to idle.
                     self.asked_at.insert((at, *key), self.sim.clock_at(at));
                     answer.as_mut().poll(&mut context).is_ready()
                 }
@@ -366,7 +370,7 @@ impl Run {
                 },
                 Does::Load { key, floors, answer } => match answer.as_mut().poll(&mut context) {
                     Poll::Pending => false,
-                    Poll::Ready(Err(error)) => unreachable!("invariant: no load fails: {error}"),
+                    Poll::Ready(Err(error)) => unreachable!("loads are infallible: {error}"),
                     Poll::Ready(Ok(item)) => {
                         if let Some(version) = self.returned(at, *key, Some(item)) {
                             for &floor in &*floors {
@@ -387,7 +391,7 @@ impl Run {
                 }
             };
         if self.plan.loads_once {
-            // It may have asked another peer, or answered one.
+            // The call may have queued a request or a response for another peer.
             self.sim.wake(at);
         }
         if is_done {
@@ -404,7 +408,7 @@ impl Run {
         self.tokens.push(held);
     }
 
-    /// Whether a read still waits that was to be told that its peer is behind.
+    /// Returns whether a read that is expected to time out is still waiting.
     pub(super) fn is_somebody_kept_waiting(&self) -> bool {
         let waits = |call: &Call| matches!(call.does, Does::Read { expects, .. } if expects == Expects::Behind);
         self.calls.iter().flatten().any(waits)
@@ -433,7 +437,7 @@ impl Run {
                 self.judge.hit_with_token(&self.sim, at, key, version, least);
             }
             Ok(None) => self.load(at, key),
-            // As it should: it reads the source, and stores nothing.
+            // A timeout is allowed. The application would read the source and cache nothing.
             Err(Behind) => {}
         }
     }

@@ -16,17 +16,18 @@ use crate::sim::options::PeerAt;
 use crate::types::{Codec, CodecError, Raw};
 
 const LIMIT: usize = 16 << 20;
-/// Keys, fields of each, and writes in a run.
+/// The number of keys, of fields per key, and of writes in a run.
 const KEYS: usize = 4;
 const FIELDS: usize = 6;
 const WRITES: u64 = 300;
-/// Shares of writes that remove, and that take the place of all that is there.
+/// The fractions of writes that remove, and that replace the whole value.
 const REMOVES: f64 = 0.2;
 const RESETS: f64 = 0.1;
-/// Of those, how many do so to lists: what went wrong before is gone then.
+/// Scales both fractions down for lists, where a removal or reset erases the evidence of earlier
+/// bugs.
 const OF_LISTS: f64 = 0.1;
 
-/// Lists of numbers, four bytes each.
+/// Encodes lists of four-byte numbers.
 struct Lists;
 
 impl Codec<Vec<u32>> for Lists {
@@ -52,7 +53,7 @@ pub enum Merged {
     Maps,
 }
 
-/// A peer's handle.
+/// A peer's replica of the namespace.
 #[derive(Clone)]
 pub(super) enum Shared {
     Lists(Replicated<Vec<u32>>),
@@ -67,9 +68,9 @@ impl Shared {
         }
     }
 
-    /// The numbers that it shows, by key and field.
+    /// Returns the write numbers in the replica, by key and field.
     fn shown(&self) -> BTreeMap<(Vec<u8>, Vec<u8>), Vec<u32>> {
-        let read = "invariant: the run's own values can be read";
+        let read = "values written by the run decode";
         match self {
             Self::Lists(lists) => {
                 let all = lists.scan("");
@@ -90,7 +91,7 @@ impl Shared {
 }
 
 impl Run {
-    /// A peer opens the namespace, or does so anew.
+    /// Opens or reopens the namespace at a peer.
     pub(super) fn open_shared(&mut self, at: PeerAt) {
         let Some(kind) = self.plan.merges else { return };
         self.shared[at.0] = Some(match kind {
@@ -109,13 +110,13 @@ impl Run {
         self.judge.shared.opened(at);
     }
 
-    /// Whether nobody else has all of it.
+    /// Returns whether `peer` has the only synchronised replica.
     pub(super) fn is_last_of_shared(&self, at: PeerAt) -> bool {
         let is_whole = |at: PeerAt| self.shared[at.0].as_ref().is_some_and(Shared::is_whole);
         is_whole(at) && !self.live().into_iter().any(|other| other != at && is_whole(other))
     }
 
-    /// Plans all writes until `end`.
+    /// Schedules all writes until `end`.
     pub(super) fn plan_shared(&mut self, end: Duration) {
         let now = self.sim.now();
         if self.plan.merges.is_none() {
@@ -127,7 +128,7 @@ impl Run {
         }
     }
 
-    /// An application writes, at a peer that has been whole.
+    /// Writes at a random peer, if its replica is synchronised.
     pub(super) fn write_shared(&mut self) {
         let whole =
             |run: &Self, at: PeerAt| run.shared[at.0].clone().filter(|shared| shared.is_whole());
@@ -156,7 +157,7 @@ impl Run {
         self.call(Call { at, does: Does::Hold { answer } });
     }
 
-    /// On a network that is well: all holders come to have the same, and it is what it should be.
+    /// Checks that all replicas converge to the expected state on the healed network.
     pub(super) fn check_shared(&mut self) {
         let Some(kind) = self.plan.merges else { return };
         let live = self.live();

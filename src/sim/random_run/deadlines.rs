@@ -21,7 +21,7 @@ use crate::sim::options::{Note, PeerAt};
 
 const NAMESPACE: &str = "sessions";
 const LIMIT: usize = 1 << 20;
-/// Writes in a run, and the share of them that update an existing value.
+/// The number of writes in a run, and the fraction of them that update an existing value.
 const WRITES: usize = 80;
 const UPDATES: f64 = 0.3;
 /// Some values expire during the faults, and most outlive the run.
@@ -29,7 +29,7 @@ const TTL: std::ops::Range<Duration> = Duration::from_secs(1)..Duration::from_se
 /// The error that transit times may cause.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
-/// The replicas of the namespace, and the truth about its values.
+/// The replicas of the namespace, and the checker's model of its values.
 #[derive(Default)]
 pub(super) struct Expiring {
     replicas: BTreeMap<PeerAt, Replicated<Vec<u8>>>,
@@ -42,7 +42,8 @@ struct Value {
     /// The true deadline.
     ends: Duration,
     ttl: Duration,
-    /// The process that published the value, until it reopens the namespace or the value is updated.
+    /// The process that published the value, until it reopens the namespace or the value is
+    /// updated.
     writer: Option<(PeerAt, Origin)>,
 }
 
@@ -129,6 +130,7 @@ impl Run {
         }
     }
 
+    /// Returns a violation if the replicas disagree on a deadline or differ from the true one.
     fn misplaced(&self, key: &[u8], value: &Value) -> Option<String> {
         let live = self.expiring.replicas.iter().filter(|(at, _)| self.sim.is_alive(**at));
         let left = live.filter_map(|(_, replica)| replica.meta(key).ok()??.ends_in);

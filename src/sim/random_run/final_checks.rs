@@ -1,4 +1,5 @@
-//! The end of each run: mending, and three hard moments on a network that is well.
+//! The end of a run: heals all faults, waits for convergence, then runs directed repair scenarios
+//! on the healthy network.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,47 +11,49 @@ use super::calls::{Expects, HeldToken};
 use crate::sim::faults::FaultKind;
 use crate::sim::options::PeerAt;
 
-/// The shortest run, in virtual time.
+/// The minimum length of a run, in virtual time.
 const RUN_LEAST: Duration = Duration::from_secs(30);
-/// After mending all is well again within this time: the longest gone are asked for every half
-/// minute at least.
+/// The time allowed for convergence after healing. Even members that have been down the longest are
+/// retried at least every 30 seconds.
 const HEAL_MOST: Duration = Duration::from_secs(60);
-/// What nobody can supply of who died and never came back is sought for longer: it might have been
-/// cut off only.
+/// The time allowed for abandoning unrecoverable records of a crashed peer. Repair keeps trying for
+/// longer, because the peer might only be partitioned.
 const GIVE_UP_MOST: Duration = Duration::from_secs(150);
-/// All is well when it has been for so long: a suspicion from before can still throw somebody out,
-/// who then comes back.
+/// How long the mesh must stay converged. An earlier suspicion can still evict a member, which then
+/// rejoins.
 const STEADY: Duration = Duration::from_secs(3);
-/// How often the judge looks whether all is well.
+/// How often convergence is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A round trip on a mended network, at most, and what is allowed beside two of them.
+/// The maximum round-trip time on a healed network.
 const ROUND_TRIP: Duration = Duration::from_micros(300);
+/// The time allowed for repairing a single lost record, in addition to two round trips.
 const LONE_RECORD_REPAIR: Duration = Duration::from_millis(25);
-/// How long the deaf peer hears nothing: longer than heads travel along with other packets.
+/// How long a peer receives nothing: longer than heads are piggybacked on other packets.
 const DEAF: Duration = Duration::from_millis(1_200);
-/// Afterwards a comparison of heads must find what it missed: one is made about once a second.
+/// The time allowed afterwards for a digest to reveal the gap. Digests are exchanged about once a
+/// second.
 const DEAF_REPAIR: Duration = Duration::from_secs(3);
-/// How many records are published at once when paths have become narrow: they fill packets.
+/// The number of records published at once after the MTU shrinks, enough to fill packets.
 const BURST: usize = 400;
-/// They are everywhere within this.
+/// The time allowed for that burst to reach every peer.
 const NARROW_REPAIR: Duration = Duration::from_secs(2);
-/// How often it is looked.
+/// How often delivery of the burst is checked.
 const NARROW_LOOK: Duration = Duration::from_millis(100);
-/// A peer of a mesh that is well has what a token names within this.
+/// The time within which a peer of a healthy mesh reaches a token.
 const TOKEN_REACHED: Duration = Duration::from_millis(500);
-/// How long a reader waits on a peer that can't have heard of the write, and how much later than
-/// that it may be told.
+/// The timeout of a read at a peer that cannot have received the write.
 const TOKEN_PATIENCE: Duration = Duration::from_millis(200);
+/// How late a token read may complete after its timeout.
 const TOLD_LATE: Duration = Duration::from_millis(20);
-/// How long horizons are watched once all is well, and how often.
+/// The delay before horizons are sampled, then the duration and interval of sampling.
 const SETTLE: Duration = Duration::from_secs(2);
 const WATCH: Duration = Duration::from_secs(3);
 const WATCH_EVERY: Duration = Duration::from_millis(50);
-/// No horizon of a mesh that is well is ever older: four questions' time.
+/// The maximum horizon lag in a healthy mesh: four query intervals.
 const LAG_MOST: Duration = Duration::from_millis(1_800);
 
 impl Run {
-    /// Ends all faults and waits until all is well.
+    /// Ends all faults and waits until the mesh has converged.
     pub(super) fn mend(&mut self) {
         self.active_faults.clear();
         self.sim.mend();
@@ -83,7 +86,7 @@ impl Run {
         self.forget_the_dead();
     }
 
-    /// Those that were to leave have left, the rest agree, and nothing is missing.
+    /// Returns whether all leaving peers have exited, membership agrees and no record is missing.
     fn is_whole(&mut self) -> bool {
         let live = self.live();
         self.leaving.iter().all(|&at| !self.sim.is_alive(at))
@@ -95,10 +98,10 @@ impl Run {
         self.live().iter().any(|&at| self.sim.node(at).open_repairs() > 0)
     }
 
-    /// An operator says of the names whose process died that they won't return.
+    /// Forgets the peers that crashed and did not restart, as an operator would.
     fn forget_the_dead(&mut self) {
         let Some(&teller) = self.live().first() else { return };
-        // By the names that they had in the end: of two with one name one takes another.
+        // Use the final names, because a name conflict renames one of the two processes.
         let name_of = |at| self.sim.node(at).config().name.to_string();
         let live: BTreeSet<String> = self.sim.live().map(name_of).collect();
         let dead = (0..self.caches.len()).map(PeerAt).filter(|&at| !self.sim.is_alive(at));
@@ -108,7 +111,7 @@ impl Run {
         }
     }
 
-    /// Says what is not as it should be, long after mending.
+    /// Reports why the mesh has not converged.
     fn accuse(&mut self) {
         let live = self.live();
         let (lost, first) = self.judge.missing(&live);
@@ -136,7 +139,7 @@ impl Run {
         }
     }
 
-    /// The last record before a silence, lost on its way to one peer, then to a deaf one.
+    /// Runs the directed scenarios between two random peers, unless the run has already failed.
     pub(super) fn final_checks(&mut self) {
         if !self.judge.findings.is_empty() {
             return;
@@ -165,8 +168,11 @@ impl Run {
         self.read_everything();
     }
 
-    /// While nobody dies or leaves, and logs hold all, no range is given up that a member in reach can supply. Where a namesake appears, though, and the process before it
-    /// can't be reached, that one counts as gone with all that it alone has.
+    /// Checks that no peer abandoned a range that a reachable member could supply.
+    ///
+    /// Flushes are allowed if logs evict records, or if a process crashes or leaves. They are also
+    /// allowed if a name is taken over while its previous owner is unreachable, because that
+    /// process then counts as gone, along with the records that only it has.
     pub(super) fn look_for_needless_flushes(&mut self) {
         let has = |kinds: &[FaultKind]| kinds.iter().any(|&kind| self.plan.has(kind));
         let away = [FaultKind::Split, FaultKind::OneWay, FaultKind::Flapping, FaultKind::Pause];
@@ -179,7 +185,7 @@ impl Run {
         }
     }
 
-    /// A lone record's only packet to one peer is lost, and nothing follows.
+    /// Drops the only packet of a record to one peer, with no later traffic to reveal the gap.
     fn drop_one(&mut self, from: PeerAt, to: PeerAt) {
         let (sender, receiver) = (self.sim.host(from), self.sim.host(to));
         let begin = self.sim.now();
@@ -197,7 +203,7 @@ impl Run {
         }
     }
 
-    /// One peer hears nothing for a while; a record is published in that time, then silence.
+    /// Blocks all packets to one peer while the last record before an idle period is published.
     fn be_deaf(&mut self, from: PeerAt, to: PeerAt, live: &[PeerAt]) {
         let deaf = self.sim.host(to);
         let others: Vec<usize> = live.iter().map(|&at| self.sim.host(at)).collect();
@@ -218,7 +224,7 @@ impl Run {
             self.sim.cut(other, deaf, false);
         }
         self.play(self.sim.now() + DEAF_REPAIR);
-        // Where logs forget early, a flush does as well.
+        // With short log retention, a flush also counts as recovery.
         if self.judge.missing(live).0 > 0 {
             let text = format!("{to:?} missed records of {from:?} published while cut off");
             self.judge.find(&self.sim, &text);
@@ -226,8 +232,8 @@ impl Run {
         self.read_as_it_comes(from, to);
     }
 
-    /// A reader whose peer has the old value waits for a record whose only packet to it is lost. As
-    /// soon as it is told that the record has come, it reads.
+    /// Checks a token read that waits for a lost record at a peer that caches the old value. The
+    /// read runs as soon as it is woken, so the record must have been applied by then.
     fn read_as_it_comes(&mut self, from: PeerAt, to: PeerAt) {
         let key = self.any_key();
         let version = self.judge.read_source(key);
@@ -245,8 +251,7 @@ impl Run {
         }
     }
 
-    /// All paths to one peer come to carry less than they did, and nobody is told; then records are
-    /// published that fill packets.
+    /// Silently shrinks the MTU of all paths to one peer, then publishes enough to fill packets.
     fn be_narrow(&mut self, from: PeerAt, to: PeerAt, live: &[PeerAt]) {
         // A tiny queue never fills a packet.
         if self.plan.has(FaultKind::FullQueues) {
@@ -271,7 +276,7 @@ impl Run {
         }
     }
 
-    /// A write, and the token that its peer gives for it.
+    /// Writes a key and returns a consistency token for the write.
     fn token_of_a_write(&mut self, at: PeerAt, key: u32) -> Option<HeldToken> {
         self.write_alone(at, key);
         self.tokens.clear();
@@ -284,9 +289,9 @@ impl Run {
         held
     }
 
-    /// Looks at the horizons of a mesh that is well for a while: they keep moving.
+    /// Samples the horizons of the healthy mesh and checks that they keep advancing.
     fn watch_horizons(&mut self, live: &[PeerAt]) {
-        // All have heard by then of whom an operator gave up.
+        // Let every peer learn which peers were forgotten.
         self.play(self.sim.now() + SETTLE);
         let end = self.sim.now() + WATCH;
         while self.sim.now() < end {

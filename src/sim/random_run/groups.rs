@@ -1,8 +1,7 @@
-//! Groups: keys that applications only write as one, load as one, and look up as one.
+//! Workload of key groups, which are always written, loaded and read atomically.
 //!
-//! In: the agenda of a run. Out: findings where a look-up shows a part of a group. A load asks whether
-//! anything has overtaken one of its keys before it stores the first, so that no application makes by
-//! itself what the judge looks for.
+//! Reports reads that return only part of a group. A group load stores nothing if any of its keys
+//! was invalidated in flight, so the workload itself never creates a partial group.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,22 +13,22 @@ use crate::cache::{GroupWrite, Reservation, Written};
 use crate::sim::checker::GROUPED;
 use crate::sim::options::PeerAt;
 
-/// Few, so that most are cached somewhere when they change.
+/// Few enough that most groups are cached somewhere when they change.
 const GROUPS: u32 = 3;
 const GROUP_KEYS: u32 = 3;
-/// After the last key of all.
+/// One past the highest key number.
 pub(super) const KEYS_END: u32 = GROUPED + GROUPS * GROUP_KEYS;
-/// Writes and reads of groups in a run.
+/// The number of group writes and reads in a run.
 const WRITES: u32 = 60;
 const READS: u32 = 1_500;
 
-/// The keys that change with this one, which is the first of its group, or changes alone.
+/// Returns the keys that change together with `first`: its group, or only itself if it has none.
 pub(super) const fn together(first: u32) -> Range<u32> {
     first..first + if first < GROUPED { 1 } else { GROUP_KEYS }
 }
 
 impl Run {
-    /// Plans what is done with groups within `span` nanoseconds.
+    /// Schedules the group writes and reads over the next `span` nanoseconds.
     pub(super) fn plan_groups(&mut self, now: Duration, span: u64) {
         for (count, act) in [(WRITES, Act::WriteGroup), (READS, Act::ReadGroup)] {
             for _ in 0..count {
@@ -48,11 +47,11 @@ impl Run {
         &self.spelt[start as usize..end as usize]
     }
 
-    /// Begins a write, which goes on as that of a single key does.
+    /// Begins a group write, which then goes through the same steps as a single-key write.
     pub(super) fn write_group(&mut self) {
         let (Some(at), key) = (self.any_peer(), self.any_group()) else { return };
         let begun = self.caches[at.0].begin_write_all(self.spelt_group(key)).try_now();
-        // Without room in the queue nothing changes.
+        // If the queue is full, the source is left unchanged.
         let Ok(write) = begun else { return };
         let id = self.put(Pending { at, key, version: 0, begun: Begun::GroupWrite(write) });
         let later = self.sim.now() + self.draw.time(COMMIT);
@@ -80,7 +79,7 @@ impl Run {
         }
     }
 
-    /// Looks a group up, and loads it if it is not there.
+    /// Reads a group, and loads it on a miss.
     pub(super) fn read_group(&mut self) {
         let (Some(at), first) = (self.any_peer(), self.any_group()) else { return };
         if self.look_up_group(at, first) {
@@ -116,7 +115,8 @@ impl Run {
         }
     }
 
-    /// All keys of a group have the same version, or none is there. Only a flush takes some of them.
+    /// Checks that all keys of a group have the same version or are all absent. Only a flush may
+    /// remove part of a group.
     fn check_together(&mut self, at: PeerAt, first: u32, found: &[Option<u32>]) {
         let flushes = self.judge.flushes_of(at);
         let is_one = found.iter().all(|&one| one == found[0]);
@@ -129,7 +129,7 @@ impl Run {
         }
     }
 
-    /// Returns whether all of it was there.
+    /// Reads and checks a group. Returns whether all of its keys were hits.
     fn look_up_group(&mut self, at: PeerAt, first: u32) -> bool {
         let found = self.caches[at.0].get_many(self.spelt_group(first));
         let found = together(first).zip(found);

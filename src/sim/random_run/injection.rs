@@ -1,4 +1,4 @@
-//! Faults: what they do to the network while they last, and to processes when they strike.
+//! Fault injection: applies the faults of a plan to the network and to processes.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use crate::sim::faults::FaultKind;
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
 
-/// Processes that always stay.
+/// Crashes and leaves never reduce the mesh below this many processes.
 const LEFT_AT_LEAST: usize = 3;
-/// Calendars are wrong by up to this.
+/// The range of wall-clock errors.
 const SKEW: std::ops::Range<Duration> = Duration::from_micros(50)..Duration::from_secs(3_600);
 /// How far ahead the wall clock of one peer may be in addition.
 const DAYS_AHEAD: std::ops::Range<Duration> =
     Duration::from_secs(86_400)..Duration::from_secs(864_000);
-/// Parts per million by which a clock runs fast or slow: twice what a bad crystal does.
+/// The maximum drift of a monotonic clock, in parts per million: twice that of a bad crystal.
 const DRIFT_PPM: u64 = 400;
-/// And while a time service slews it.
+/// The maximum drift while a time service slews the clock.
 const SLEW_PPM: u64 = 1_000_000 / SLEW_ONE_IN as u64;
-/// How long a process may be in starting.
+/// The range of startup delays of a new process.
 const STARTING: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_secs(2);
 
 impl Run {
@@ -107,7 +107,7 @@ impl Run {
         }
     }
 
-    /// A fault that comes and goes does.
+    /// Toggles a flapping fault and schedules the next toggle.
     pub(super) fn flap(&mut self, index: u32) {
         if !self.active_faults.contains(&index) {
             return;
@@ -124,7 +124,7 @@ impl Run {
         Self::draw_of(seed).time(Duration::from_millis(5)..Duration::from_secs(2))
     }
 
-    /// All processes go on, at full speed.
+    /// Resumes all paused processes and restores slow ones to full speed.
     pub(super) fn wake_all(&mut self) {
         for at in self.live() {
             self.sim.slow_down(at, Duration::ZERO);
@@ -134,7 +134,7 @@ impl Run {
         }
     }
 
-    /// Names whose process died start again.
+    /// Restarts the crashed peers whose names are still in use.
     pub(super) fn restart_the_dead(&mut self, seed: u64) {
         let mut draw = Self::draw_of(seed);
         for name in 0..self.names.len() {
@@ -143,14 +143,14 @@ impl Run {
                 continue;
             }
             let host = draw.chance(0.7).then(|| self.sim.host(at));
-            // A calendar that fell back would give a boot below the one before.
+            // A wall clock that was set back would give a lower generation than the previous one.
             let wrong = if draw.chance(0.2) { Duration::from_secs(30) } else { Duration::ZERO };
             self.start_in_time(name, host, (wrong, true));
         }
     }
 
-    /// Starts a process while others run. Most of them are long in starting, and lack what is written
-    /// meanwhile.
+    /// Starts a process in a running mesh. Most start slowly and miss the writes made during
+    /// startup.
     fn start_in_time(
         &mut self,
         name: usize,
@@ -170,7 +170,7 @@ impl Run {
         self.sim.live().filter(staying).count() > LEFT_AT_LEAST
     }
 
-    /// A running process that is not leaving, and the place of its name.
+    /// Picks a running process that is not leaving, and returns it with the index of its name.
     fn victim(&self, draw: &mut Draw) -> Option<(usize, PeerAt)> {
         let able = |at: PeerAt| self.sim.is_alive(at) && !self.leaving.contains(&at);
         let running: Vec<(usize, PeerAt)> = self
@@ -196,7 +196,7 @@ impl Run {
         }
     }
 
-    /// Sets the network to what the faults under way make of it.
+    /// Rebuilds the network conditions from the active faults.
     fn apply_faults(&mut self) {
         self.sim.mend();
         let under_way: Vec<u32> =
@@ -225,7 +225,7 @@ impl Run {
         }
     }
 
-    /// Hosts that are or were in use.
+    /// Returns the number of hosts, including those with no running process.
     fn hosts(&self) -> usize {
         self.sim.hosts()
     }
@@ -242,7 +242,7 @@ impl Run {
     }
 
     fn narrow_some(&mut self, draw: &mut Draw) {
-        // From the least to the most that paths carry.
+        // Cover the whole range of supported packet sizes.
         let mtu = draw.within(PACKET_BYTES_LEAST as u64..PACKET_BYTES_MAX as u64) as usize;
         for from in 0..self.hosts() {
             for to in 0..self.hosts() {

@@ -1,8 +1,7 @@
-//! What the caches of a run hold: versions that know when they came, and of which some misbehave as
-//! they are dropped.
+//! The cached values of a run, and the expiry checks on them.
 //!
-//! In: versions on their way into a cache, and whatever a cache returns. Out: a finding where that has
-//! expired, by the clock of its peer, or hangs on a lease that is over.
+//! Each value records when it was cached, so that a hit can be checked against the time to live,
+//! the time to idle and its leases, on the peer's own clock. Some values misbehave when dropped.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -18,23 +17,25 @@ use crate::sim::clock::SharedClock;
 use crate::sim::options::PeerAt;
 use crate::types::{Codec, CodecError};
 
-/// A key that no application uses. Values are dropped by another thread, at any moment; what they do
-/// to their cache must not show, or a run could not be played again.
+/// A key that only destructors use.
+///
+/// Values are dropped on another thread at an arbitrary time. Their effect on the cache must not be
+/// observable, or runs would not be reproducible.
 pub(super) const ASIDE: &str = "aside";
 
-/// What a cache holds of a key.
+/// A cached value.
 pub(super) type Item = Versioned<Content>;
 
-/// A version of a key. What readers get is a copy, which behaves.
+/// One version of a key. Readers get clones, which do nothing when dropped.
 #[derive(Debug)]
 pub(super) struct Content {
     version: u32,
-    /// When it was given to the cache, by its peer's clock.
+    /// When it was passed to the cache, on the peer's clock.
     since: Instant,
     on_drop: OnDrop,
 }
 
-/// What an item does as it is dropped.
+/// The behaviour of an item's destructor.
 #[derive(Debug)]
 enum OnDrop {
     Nothing,
@@ -62,7 +63,7 @@ impl Drop for Content {
     fn drop(&mut self) {
         match &self.on_drop {
             OnDrop::Nothing => {}
-            // As a panic, but that nobody prints it.
+            // Unwinds like a panic, but without printing a message.
             OnDrop::Panics => resume_unwind(Box::new("a value panicked as it was dropped")),
             OnDrop::UsesCache(cache) => {
                 if let Some(cache) = cache.upgrade() {
@@ -75,7 +76,7 @@ impl Drop for Content {
     }
 }
 
-/// How they travel to a peer with this clock.
+/// The codec for pushed values. It timestamps decoded values with the receiving peer's clock.
 pub(super) struct Contents(pub(super) Arc<SharedClock>);
 
 impl Codec<Content> for Contents {
@@ -92,7 +93,7 @@ impl Codec<Content> for Contents {
     }
 }
 
-/// The same, with the version that the cache compares.
+/// Like [`ContentCodec`], but decodes an [`Item`] with the version that the cache compares.
 pub(super) struct Items(pub(super) Arc<SharedClock>);
 
 impl Codec<Item> for Items {
@@ -111,36 +112,38 @@ impl Codec<Item> for Items {
 }
 
 impl Run {
-    /// A version that a load brings, for the cache and for those who wait for it.
+    /// Creates a well-behaved item, for a load that returns it to callers as well as caching it.
     pub(super) fn item(&self, at: PeerAt, version: u32) -> Item {
         Item::new(version.into(), Content::new(version, self.sim.clock_at(at)))
     }
 
-    /// A version for the cache alone. One in four panics as it is dropped, and one uses its cache.
+    /// Creates an item that only the cache will own. When dropped, one in four panics and another
+    /// calls back into its cache.
     pub(super) fn unruly_item(&self, at: PeerAt, version: u32) -> Item {
         let mut item = self.item(at, version);
         item.value.on_drop = match version % 4 {
             1 => OnDrop::Panics,
-            // Who misses a key asks no other peer while anything is being dropped here, which would show.
+            // A miss is not forwarded to another peer while an invalidation is in progress here, so
+            // with single-flight loads the destructor would be observable.
             2 if !self.plan.loads_once => OnDrop::UsesCache(Arc::downgrade(&self.caches[at.0])),
             _ => OnDrop::Nothing,
         };
         item
     }
 
-    /// An application asks its cache for a key.
+    /// Reads a key from a peer's cache and returns its version.
     pub(super) fn look_up(&mut self, at: PeerAt, key: u32) -> Option<u32> {
         let found = self.caches[at.0].get(&self.spelt[key as usize]);
         self.returned(at, key, found)
     }
 
-    /// An application that takes stale values asks its cache for a key, and loads nothing.
+    /// Reads a key, accepting a stale value. Never completes a load.
     pub(super) fn look_up_stale(&mut self, at: PeerAt, key: u32) {
         let nothing = pending::<Result<Item, Infallible>>;
         let asked = self.caches[at.0].get_or_load_stale(&self.spelt[key as usize], nothing);
         match asked.now_or_never() {
             None => drop(self.returned(at, key, None)),
-            Some(Err(error)) => unreachable!("invariant: no load fails: {error}"),
+            Some(Err(error)) => unreachable!("loads are infallible: {error}"),
             Some(Ok(Loaded { value, stale: Some(_) })) => {
                 self.judge.shown(&self.sim, at, key, value.value.version);
             }
@@ -152,7 +155,7 @@ impl Run {
         }
     }
 
-    /// A cache was asked for a key, and returned this: the version, which must not have expired.
+    /// Records an access to a key, checks that the result has not expired, and returns its version.
     pub(super) fn returned(&mut self, at: PeerAt, key: u32, found: Option<Item>) -> Option<u32> {
         let now = self.sim.clock_at(at);
         let asked_before = self.asked_at.insert((at, key), now);
@@ -194,7 +197,7 @@ mod tests {
         assert!(drops(run.unruly_item(at, 1)).is_err());
         let fills = || run.sim.cache::<Item>(at, NAMESPACE).stats().fills;
         assert!(drops(run.unruly_item(at, 2)).is_ok());
-        assert_eq!(fills(), 1, "it has used its cache");
+        assert_eq!(fills(), 1, "destructor should fill the cache");
         for version in 0..4 {
             let item = run.unruly_item(at, version);
             assert!(drops(item.clone()).is_ok());

@@ -1,8 +1,8 @@
-//! Leases: who keeps them alive, who ends them, and what hangs on them.
+//! Lease workload: grants, renews and revokes leases, and attaches entries to them.
 //!
-//! Whoever is there keeps a lease alive, and now and then nobody does, as when its keeper has died: then
-//! it is granted again, perhaps after it has ended. At the end of each run nothing is wrong, and a value must
-//! stay for as long as its lease is kept alive, and no longer.
+//! A random peer renews each lease. Renewal sometimes lapses, as if the renewing process had
+//! crashed, and the lease is then granted again, possibly after it has expired. A directed check on
+//! the healthy mesh verifies that an entry lives exactly as long as its lease is renewed.
 
 use std::time::Duration;
 
@@ -18,28 +18,30 @@ use crate::sim::checker::GROUPED;
 use crate::sim::options::PeerAt;
 use crate::types::PublishError;
 
-/// How long each lease lives: some end between two looks at a key, others outlive most faults.
+/// The lifetime of each lease. Some expire between two reads of a key, and others outlast most
+/// faults.
 const LIFETIMES: [Duration; 4] = [
     Duration::from_millis(300),
     Duration::from_millis(700),
     Duration::from_millis(1_500),
     Duration::from_secs(3),
 ];
-/// It is kept alive so many times in each.
+/// The number of renewals per lifetime.
 const KEPT_ALIVE: u32 = 3;
-/// Shares of the times at which it is ended, or forgotten, and for how many of its lifetimes at most.
+/// The probabilities that a renewal is replaced by a revocation, or by a lapse.
 const REVOKED: f64 = 0.05;
 const FORGOTTEN: f64 = 0.15;
+/// The maximum length of a lapse, in lifetimes.
 const FORGOTTEN_FOR_MAX: usize = 3;
 
-/// The namespace of the last check, in which nothing else happens.
+/// The namespace of the directed check, which nothing else uses.
 const ASIDE: &str = "logins";
 const LOGIN: &str = "login";
 const LIFETIME: Duration = Duration::from_secs(1);
-/// Together longer than a lifetime.
+/// Enough rounds to last longer than one lifetime.
 const ROUNDS: u32 = 6;
 
-/// The leases that values of a key hang on: of every eighth key one, of every other eighth two.
+/// Returns the leases that a key is attached to. One key in eight has one, and another has two.
 fn leases_of(key: u32) -> impl Iterator<Item = usize> {
     let count = match key % 8 {
         _ if key >= GROUPED => 0,
@@ -54,19 +56,20 @@ fn name(lease: usize) -> [u8; 1] {
     [b'a' + lease as u8]
 }
 
-/// The same, with the leases of a key.
+/// Adds the leases of `key` to `options`.
 pub(super) fn hang(options: EntryOptions, key: u32) -> EntryOptions {
     leases_of(key).fold(options, |options, lease| options.lease(name(lease)))
 }
 
 impl Run {
-    /// From now on somebody looks after each lease.
+    /// Starts the periodic renewal of each lease.
     pub(super) fn plan_leases(&mut self) {
         for lease in 0..LIFETIMES.len() {
             self.at(self.sim.now(), Act::Tend(lease));
         }
     }
 
+    /// Renews or revokes a lease, or lets it lapse, and schedules the next step.
     pub(super) fn tend(&mut self, lease: usize) {
         let mut rest = LIFETIMES[lease] / KEPT_ALIVE;
         if self.draw.chance(FORGOTTEN) {
@@ -93,7 +96,7 @@ impl Run {
         }
     }
 
-    /// The source changes what hangs on a lease, which is then ended.
+    /// Changes the keys attached to a lease at the source, then revokes the lease.
     fn revoke(&mut self, at: PeerAt, lease: usize) {
         let hangs = |key: u32| leases_of(key).any(|other| other == lease);
         for key in (0..self.plan.keys).filter(|&key| hangs(key)) {
@@ -104,7 +107,8 @@ impl Run {
         }
     }
 
-    /// Tells the judge what was just published, and which keys it drops.
+    /// Informs the checker of a lease record that was just published, and of the keys it
+    /// invalidates.
     fn has_said(
         &mut self,
         at: PeerAt,
@@ -118,7 +122,7 @@ impl Run {
         self.sim.wake(at);
     }
 
-    /// A peer has returned a value of a key that it stored `since`.
+    /// Checks the leases of an entry that a peer returned and had stored at `stored_at`.
     pub(super) fn check_leases(&mut self, at: PeerAt, key: u32, since: Instant) {
         let complaint = |lease| self.judge.leases.complaint(&self.sim, at, &name(lease), since);
         if let Some(complaint) = leases_of(key).find_map(complaint) {
@@ -128,7 +132,8 @@ impl Run {
         }
     }
 
-    /// In a mesh that is well a value stays while somebody keeps its lease alive, and goes after that.
+    /// Checks that, in a healthy mesh, an entry stays while its lease is renewed and expires
+    /// afterwards.
     pub(super) fn hang_on(&mut self, keeper: PeerAt, holder: PeerAt) {
         let [kept, held] = [keeper, holder].map(|at| self.sim.cache::<u32>(at, ASIDE));
         let options = EntryOptions::new().lease(LOGIN);

@@ -9,17 +9,17 @@
 //! | Module | Responsibility |
 //! | --- | --- |
 //! | `plan` | Parameters and results of a run |
-//! | `load` | The application workload |
+//! | `workload` | The application workload |
 //! | `groups` | Keys that are written and read atomically |
 //! | `items` | Cached values that expire, or misbehave when dropped |
 //! | `leases` | Lease renewal and attached entries |
-//! | `holding` | Replicated namespaces |
+//! | `replicated` | Replicated namespaces |
 //! | `deadlines` | Replicated values that expire |
-//! | `sharing` | Merged (CRDT) values |
-//! | `calls` | Consistency tokens and the reads that wait for them |
+//! | `crdt` | Merged (CRDT) values |
+//! | `calls` | Asynchronous calls, such as waits for tokens and acknowledgements |
 //! | `injection` | Applies faults to the network and the peers |
-//! | `restarts` | Cache snapshots restored after a restart |
-//! | `once` | Cluster-wide single-flight loads |
+//! | `snapshots` | Cache snapshots restored after a restart |
+//! | `single_flight` | Cluster-wide single-flight loads |
 //! | `watcher` | A watcher and the events it must receive |
 //! | `final_checks` | Healing and the directed checks at the end |
 
@@ -71,37 +71,40 @@ use crate::publish::EntryOptions;
 use crate::replicated::Replicated;
 use crate::types::Policy;
 
-/// The key of sealed meshes.
+/// The cluster key of encrypted meshes.
 const KEY: [u8; 32] = *b"a key that everybody may know...";
-/// The namespace that all runs use.
+/// The cache namespace of the workload.
 const NAMESPACE: &str = "items";
-/// The zones of peers, in turn; some name none.
+/// The zones assigned to peers, round-robin. The empty string means no zone.
 const ZONES: [&str; 4] = ["a", "b", "c", ""];
-/// The peers have met by then, or the run has failed.
+/// The run fails if membership has not converged by this time.
 const MEET_MOST: Duration = Duration::from_secs(10);
-/// Steps of a run: thirty times what the average one takes. One that takes more has no end.
+/// The step limit, thirty times the average. A run that exceeds it is assumed not to terminate.
 const STEPS_MAX: u64 = 1_500_000;
-/// More than a run publishes. A queue of the usual size takes milliseconds to make.
+/// A queue capacity above what a run publishes. A queue of the default size takes milliseconds to
+/// allocate.
 pub(super) const QUEUE_AMPLE: usize = 4_096;
-/// The small queue, and the small socket buffer: some ten datagrams.
+/// The queue capacity under [`FaultKind::FullQueues`].
 const QUEUE_TINY: usize = 16;
+/// The socket buffer size under [`FaultKind::FullQueues`]: about ten datagrams.
 const SOCKET_TINY: u32 = 16 * 1024;
 
-/// A run under way.
+/// The state of a run in progress.
 struct Run {
     plan: Plan,
     sim: Sim,
     judge: Judge,
     draw: Draw,
+    /// Scheduled actions, ordered by time and then by the order in which they were scheduled.
     agenda: BinaryHeap<Reverse<(u64, u64, Act)>>,
     number: u64,
-    /// Who runs under each name now.
+    /// The current process for each peer name.
     names: Vec<Option<PeerAt>>,
-    /// By name: what its process has saved last.
+    /// The latest snapshot saved under each peer name.
     saved: BTreeMap<usize, Saved>,
-    /// Those that are to have back what was saved.
+    /// Processes that are waiting to restore a snapshot.
     restoring: Vec<(PeerAt, Saved)>,
-    /// Those that were asked to leave.
+    /// Processes that were asked to leave.
     leaving: BTreeSet<PeerAt>,
     caches: Vec<Arc<Cache<Item>>>,
     once: Vec<Option<Once>>,
@@ -109,32 +112,33 @@ struct Run {
     held: Vec<Option<Replicated<Vec<u8>>>>,
     shared: Vec<Option<Shared>>,
     expiring: Expiring,
-    /// When each process was last asked for a key, by its own clock.
+    /// When each key was last read at each process, on that process's clock.
     asked_at: BTreeMap<(PeerAt, u32), Instant>,
     pending: Vec<Option<Pending>>,
     free: Vec<u32>,
     calls: Vec<Option<Call>>,
     free_calls: Vec<u32>,
     woken: Arc<Woken>,
-    /// Tokens that applications hold.
+    /// The consistency tokens that applications have kept.
     tokens: Vec<HeldToken>,
     notes: Vec<Note>,
     watcher: Option<Watcher>,
     spelt: Vec<String>,
-    /// By key: how its values are kept.
+    /// The entry options of each key.
     kept: Vec<EntryOptions>,
-    /// Faults under way that are the network's.
+    /// The network faults in progress, as indices into the plan.
     active_faults: BTreeSet<u32>,
-    /// Which of those that come and go are off just now.
+    /// The flapping faults that are currently off.
     suspended_faults: BTreeSet<u32>,
     healed_after: Duration,
-    /// By peer and first key of a group: how many flushes there had been when all of it was last found.
+    /// For each peer and group (by its first key), the peer's flush count when the group was last
+    /// found complete.
     whole: BTreeMap<(PeerAt, u32), usize>,
-    /// How old horizons were in a mesh that is well, by milliseconds.
+    /// Samples of the horizon lag in the healthy mesh, in milliseconds.
     lags: Vec<u32>,
 }
 
-/// The name of a place among the names.
+/// Returns the peer name with the given index.
 fn peer_name(place: usize) -> String {
     format!("peer-{place}")
 }
@@ -190,8 +194,8 @@ impl Run {
         let mut sim = Sim::new(draw.bits());
         sim.watch();
         sim.links_mut().multicast = plan.multicast;
-        let namespace = Namespace::new(NAMESPACE).expect("invariant: a valid name");
-        let hasher = ClusterName::new(CLUSTER).expect("invariant: a valid name").key_hasher();
+        let namespace = Namespace::new(NAMESPACE).expect("valid namespace");
+        let hasher = ClusterName::new(CLUSTER).expect("valid cluster name").key_hasher();
         let bound = if plan.keeps_stale { Duration::MAX } else { plan.max_staleness };
         let mut run = Self {
             judge: Judge::new(groups::KEYS_END, hasher, namespace, bound),
@@ -235,7 +239,7 @@ impl Run {
         run
     }
 
-    /// Starts a process under a name.
+    /// Starts a process under the peer name with index `name`.
     fn start(&mut self, name: usize, host: Option<usize>, calendar_wrong: (Duration, bool)) {
         let mut options = StartOptions::new(peer_name(name));
         options.host = host;
@@ -278,9 +282,9 @@ impl Run {
         if self.plan.plant == Some(Plant::PushesBlind) {
             cache = cache.pushes_blind();
         }
-        // What values do with it as they are dropped must not be published.
+        // Invalidations made by destructors must not be published.
         let cache = cache.policy(ASIDE, Policy::new().local());
-        self.caches.push(Arc::new(cache.build().expect("invariant: a valid namespace")));
+        self.caches.push(Arc::new(cache.build().expect("valid namespace")));
         self.names[name] = Some(at);
         self.begin_once(at);
         self.hold(at, name);
@@ -291,7 +295,8 @@ impl Run {
         self.agenda.push(Reverse((nanos(when), self.number, act)));
     }
 
-    /// Lets time pass until a moment: peers and applications do what is next, in order.
+    /// Advances time to `until`, interleaving simulation events and scheduled actions in time
+    /// order.
     fn play(&mut self, until: Duration) {
         loop {
             let act = self.agenda.peek().map(|Reverse((at, ..))| Duration::from_nanos(*at));
@@ -319,7 +324,7 @@ impl Run {
         self.look();
     }
 
-    /// Shows the judge what happened.
+    /// Passes the recorded events to the checkers and reacts to them.
     pub(super) fn look(&mut self) {
         self.sim.take_notes(&mut self.notes);
         let mut met = Vec::new();
@@ -336,7 +341,8 @@ impl Run {
         if self.plan.plant.is_some()
             && let Some(found) = self.judge.findings.first()
         {
-            // The rest of the run would show nothing more, and may be dear. Caught by the campaign.
+            // The injected bug is detected, so skip the rest of the run, which may be expensive.
+            // `campaign::play` catches the unwind.
             resume_unwind(Box::new(found.clone()));
         }
         met.into_iter().for_each(|at| self.greet(at));
@@ -345,7 +351,7 @@ impl Run {
         }
     }
 
-    /// The peers find one another.
+    /// Runs until membership converges. Returns false on timeout.
     fn meet(&mut self) -> bool {
         while !self.sim.agree() {
             if self.sim.now() > MEET_MOST {
@@ -358,7 +364,7 @@ impl Run {
         true
     }
 
-    /// Load and faults.
+    /// Runs the workload and the fault schedule.
     fn load_and_faults(&mut self) {
         let end = self.sim.now() + plan::LOAD_TIME;
         self.plan_load(end);
@@ -366,7 +372,7 @@ impl Run {
         for (index, fault) in (0_u32..).zip(self.plan.faults.clone()) {
             let begin = self.sim.now() + fault.from;
             self.at(begin, Act::Begin(index));
-            // What lasts until the end is ended by mending.
+            // Faults that last until the end of the workload are ended by `heal`.
             if fault.to < plan::LOAD_TIME {
                 self.at(begin + (fault.to - fault.from), Act::End(index));
             }
@@ -381,12 +387,12 @@ impl Run {
         self.agenda.retain(|Reverse((_, _, act))| goes_on(act));
     }
 
-    /// The processes that run.
+    /// Returns the running processes.
     fn live(&self) -> Vec<PeerAt> {
         self.sim.live().collect()
     }
 
-    /// A generator for something that must not disturb the other draws.
+    /// Derives a separate generator, whose use does not affect the run's other random choices.
     fn draw_of(seed: u64) -> Draw {
         Draw::new(Rng::new(seed).next())
     }

@@ -7,16 +7,16 @@ use crate::sim::injected_bugs::Plant;
 use crate::sim::random_run::Merged;
 use crate::sim::rng::Draw;
 
-/// How long load and faults last.
+/// The duration of the workload and its faults.
 pub(super) const LOAD_TIME: Duration = Duration::from_secs(18);
-/// Bounds on staleness.
+/// The staleness bounds to choose from.
 const BOUNDS: [Duration; 3] =
     [Duration::from_millis(300), Duration::from_secs(1), Duration::from_secs(4)];
-/// How long logs that forget early keep records.
+/// The log retention in runs with short retention.
 const LOG_AGE: std::ops::Range<Duration> = Duration::from_millis(300)..Duration::from_secs(5);
-/// How long caches keep entries that expire, and those that nobody asks for.
+/// The range of the time to live and the time to idle.
 const KEPT: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(8);
-/// No faults in the first moments, so that the load has begun.
+/// The delay before the first fault, so that the workload has started.
 const FAULTS_AFTER: Duration = Duration::from_millis(500);
 
 /// The parameters of a randomised run.
@@ -86,7 +86,7 @@ impl Plan {
             merges: None,
             plant: None,
         };
-        // Holders copy what is in no log any more.
+        // Short retention makes replicas use anti-entropy for records that have left every log.
         if plan.holds && draw.chance(0.7) {
             plan.log_age = Some(draw.time(LOG_AGE));
         }

@@ -1,7 +1,8 @@
-//! Values that the mesh holds: most peers hold a namespace from their start, some open it later, some never do.
+//! Workload of last-writer-wins replicated values.
 //!
-//! In: writes and deletions while everything goes wrong. Out: findings where the holders don't come to have the same,
-//! where a value is lost that a survivor had, or where one is back whose deleter had seen it.
+//! Most peers open the namespace at startup, some later and some never. Reports replicas that fail
+//! to converge, values that are lost although a survivor had them, and values that reappear after a
+//! deletion that had observed them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,44 +17,44 @@ use crate::sim::checker::replicated::NAMESPACE;
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
 
-/// How many bytes of the namespace a peer may hold.
+/// The size limit of each replica.
 const LIMIT: usize = 16 << 20;
-/// Keys, and writes in a run.
+/// The number of keys, and of writes in a run.
 const KEYS: usize = 2_000;
 const WRITES: u64 = 600;
-/// How many keys are tried to find one that is there.
+/// The number of keys that a deletion tries in order to find one that exists.
 const LOOKS: usize = 50;
-/// How often somebody closes the namespace and opens it anew, or opens it first.
+/// The number of times that a random peer opens or reopens the namespace.
 const OPENS: usize = 24;
-/// Shares of writes that delete, that delete all, whose values don't fit a packet, and whose don't fit a record.
+/// The fractions of writes that delete, that clear, that exceed a packet, and that exceed a record.
 const DELETES: f64 = 0.4;
 const CLEARS: f64 = 0.002;
 const LONG: f64 = 0.1;
 const VERY_LONG: f64 = 0.01;
-/// How much later than their process some peers open it.
+/// The delay after which late peers open the namespace.
 const OPENS_WITHIN: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(10);
-/// On a network that is well, holders have the same after this: each compares with another one every ten seconds,
-/// in turn.
+/// The time allowed for replicas to converge on a healthy network. Each runs anti-entropy every ten
+/// seconds, with the other replicas in rotation.
 const AGREE_MOST: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What a peer shows, by key: the numbers of writes.
+/// The contents of a replica: the write number of each key's value.
 type Shown = BTreeMap<Vec<u8>, u32>;
 
 fn number_of(value: &[u8]) -> u32 {
-    let bytes = value.first_chunk().expect("invariant: each value begins with its number");
+    let bytes = value.first_chunk().expect("value starts with its write number");
     u32::from_le_bytes(*bytes)
 }
 
 fn shown_by(held: &Replicated<Vec<u8>>) -> Shown {
     let all = held
         .scan("")
-        .map(|(key, value)| (key, number_of(&value.expect("invariant: bytes are always read"))));
+        .map(|(key, value)| (key, number_of(&value.expect("raw values always decode"))));
     all.collect()
 }
 
 impl Run {
-    /// A process starts, which may hold the namespace.
+    /// Opens the namespace at a new process now, later or never, depending on its name.
     pub(super) fn hold(&mut self, at: PeerAt, name: usize) {
         self.held.push(None);
         self.shared.push(None);
@@ -70,6 +71,8 @@ impl Run {
         }
     }
 
+    /// Opens or reopens the replicated namespaces, unless that would discard the last synchronised
+    /// replica.
     pub(super) fn open_held(&mut self, at: PeerAt) {
         let is_whole = |held: &Option<Replicated<Vec<u8>>>| {
             held.as_ref().is_some_and(|held| held.state().is_whole)
@@ -79,7 +82,7 @@ impl Run {
             is_whole(&self.held[at.0]) && !others.clone().any(|at| is_whole(&self.held[at.0]));
         let is_last = is_last || self.is_last_of_shared(at);
         if self.sim.is_alive(at) && !self.sim.is_paused(at) && !is_last {
-            // With the last handle it lets go of everything.
+            // Dropping the last handle discards the replica.
             (self.held[at.0], self.shared[at.0]) = (None, None);
             self.sim.run_for(Duration::ZERO);
             self.look();
@@ -90,7 +93,7 @@ impl Run {
         }
     }
 
-    /// Plans all writes until `end`.
+    /// Schedules all writes and reopenings until `end`.
     pub(super) fn plan_held(&mut self, end: Duration) {
         let now = self.sim.now();
         if !self.plan.holds {
@@ -113,7 +116,7 @@ impl Run {
         format!("cart-{}", self.draw.below(KEYS)).into_bytes()
     }
 
-    /// An application writes, at a peer that has been whole.
+    /// Writes at a random peer, if its replica is synchronised.
     pub(super) fn write_held(&mut self) {
         for at in self.live() {
             if self.held[at.0].as_ref().is_some_and(|held| held.state().is_whole) {
@@ -125,14 +128,15 @@ impl Run {
             return;
         };
         let (deletes, clears) = (self.draw.chance(DELETES), self.draw.chance(CLEARS));
-        // Most keys are written once, so that what is lost stays so; what is deleted is there, mostly.
+        // Most keys are written only once, so a lost write is not masked by a later one. Deletions
+        // mostly target keys that exist.
         let mut key = self.any_held_key();
         let mut shown = Shown::new();
         if clears {
             shown = shown_by(&held);
         } else if deletes {
             for _ in 0..LOOKS {
-                if let Some(value) = held.get(&key).expect("invariant: it is open") {
+                if let Some(value) = held.get(&key).expect("replica is open") {
                     shown.insert(key.clone(), number_of(&value));
                     break;
                 }
@@ -161,7 +165,7 @@ impl Run {
         self.call(Call { at, does: Does::Hold { answer } });
     }
 
-    /// On a network that is well: all holders come to have the same, and it is what it should be.
+    /// Checks that all replicas converge to the expected state on the healed network.
     pub(super) fn check_held(&mut self) {
         if !self.plan.holds {
             return;
@@ -183,7 +187,8 @@ impl Run {
         });
     }
 
-    /// Plays on until nothing is wrong any more; what still is after a while is a finding.
+    /// Runs until `check` finds no violation, and reports the violation if it persists until the
+    /// timeout.
     pub(super) fn settle(&mut self, wrong: impl Fn(&Self) -> Option<String>) {
         let end = self.sim.now() + AGREE_MOST;
         while let Some(wrong) = wrong(self) {

@@ -1,6 +1,7 @@
-//! Loads that one peer does for all: who misses a key asks another one, and answers what others ask.
+//! Workload of cluster-wide single-flight loads.
 //!
-//! In: misses of keys that are read through the cache, and questions that have arrived. Out: calls, which go on as all others do.
+//! A peer that misses a key requests it from another peer, and serves such requests in turn. Both
+//! run as ordinary [`Call`]s.
 
 use std::convert::Infallible;
 use std::mem::take;
@@ -17,7 +18,7 @@ use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
 use crate::types::LoadError;
 
-/// Looks at the source that begin now: where, of which key, and who waits.
+/// Source reads that have started but are not scheduled yet, with their peer and key.
 #[derive(Default)]
 pub(super) struct Readings(Mutex<Vec<(PeerAt, u32, Arc<Reading>)>>);
 
@@ -27,13 +28,13 @@ impl Readings {
     }
 }
 
-/// What a process needs to load for others.
+/// The single-flight state of one process.
 pub(super) struct Once {
     others: Arc<Others<Item>>,
     asked: Asked,
 }
 
-/// A process, as its loads see it.
+/// The handles that a load needs from its process.
 #[derive(Clone)]
 struct Loads {
     at: PeerAt,
@@ -43,7 +44,8 @@ struct Loads {
 }
 
 impl Loads {
-    /// The value of a key: what is here, what another peer has, or what the source says to a look that takes its time.
+    /// Returns a key's value from the local cache, from another peer, or from a delayed source
+    /// read.
     async fn load(self, key: u32, text: String) -> Result<Item, LoadError<Infallible>> {
         let (Self { at, cache, others, readings }, of) = (self, text.clone());
         let asking = Arc::clone(&cache);
@@ -59,15 +61,15 @@ impl Loads {
     }
 }
 
-/// The number of a key.
+/// Parses the number out of a cache key.
 fn key_of(text: &[u8]) -> u32 {
-    let text = str::from_utf8(text).expect("invariant: keys are text");
-    let (_, number) = text.split_once('-').expect("invariant: spelt so");
-    number.parse().expect("invariant: and numbered")
+    let text = str::from_utf8(text).expect("key is UTF-8");
+    let (_, number) = text.split_once('-').expect("key contains a hyphen");
+    number.parse().expect("key ends with a number")
 }
 
 impl Run {
-    /// A process that begins is to ask others, and to answer them.
+    /// Sets up single-flight loading for a new process, if the plan enables it.
     pub(super) fn begin_once(&mut self, at: PeerAt) {
         let once = self.plan.loads_once.then(|| {
             let codec = Items(Arc::clone(&self.sim.processes[at.0].clock));
@@ -85,7 +87,8 @@ impl Run {
         Some(Loads { at, cache, others, readings })
     }
 
-    /// A read that missed, where another peer may have the value. Returns false where none is asked.
+    /// Handles a cache miss with a single-flight load. Returns false if the plan does not enable
+    /// them.
     pub(super) fn load_once(&mut self, at: PeerAt, key: u32) -> bool {
         let Some(loads) = self.loads_of(at) else { return false };
         let floors = vec![self.judge.floor(&self.sim, at, key)];
@@ -94,7 +97,8 @@ impl Run {
         true
     }
 
-    /// Questions have arrived, or somebody looks at the source.
+    /// Serves the load requests that have arrived, and schedules the source reads that have
+    /// started.
     pub(super) fn go_on_with_questions(&mut self) {
         for at in (0..self.once.len()).map(PeerAt) {
             if !self.sim.is_alive(at) || self.sim.is_paused(at) {

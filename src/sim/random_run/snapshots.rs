@@ -1,7 +1,8 @@
-//! Caches that outlive their process: now and then one is saved, and who starts again under that name takes it back.
+//! Warm restarts: caches are saved at random times and restored by the next process of the same
+//! name.
 //!
-//! In: what a process has saved. Out: the same in the next one, once its peer says that it has caught up; and a finding where that
-//! is older than what survivors know that was published before the process began.
+//! A process restores its snapshot once its peer has caught up. Reports restored entries that are
+//! older than a write that was published before the process started and that a survivor has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::items::{Contents, Item};
 use crate::sim::options::PeerAt;
 use crate::types::{Codec, CodecError};
 
-/// A cache, saved.
+/// A saved cache.
 #[derive(Clone, Debug)]
 pub(super) struct Saved {
     pub(super) marks: Marks,
@@ -21,7 +22,7 @@ pub(super) struct Saved {
     at: Duration,
 }
 
-/// How items lie in a file.
+/// The codec for items in a snapshot.
 struct Items(Contents);
 
 impl Codec<Item> for Items {
@@ -44,7 +45,7 @@ impl Run {
         Items(Contents(Arc::clone(&self.sim.processes[at.0].clock)))
     }
 
-    /// The cache of a running process is saved.
+    /// Saves the cache of the process with the given name, if it is running.
     pub(super) fn save(&mut self, name: usize) {
         let Some(at) = self.names.get(name).copied().flatten() else { return };
         if !self.sim.is_alive(at) || self.sim.is_paused(at) {
@@ -56,13 +57,13 @@ impl Run {
         self.saved.insert(name, Saved { marks, bytes, at: self.sim.now() });
     }
 
-    /// What a process that starts under a name goes on from, if it does.
+    /// Returns the snapshot that a new process with the given name should restore, if any.
     pub(super) fn saved_for(&self, name: usize) -> Option<Saved> {
-        // Half of the names do.
+        // Half of the names restore snapshots, chosen by the bits of the seed.
         self.saved.get(&name).filter(|_| (self.plan.seed >> (name % 32)) & 1 == 1).cloned()
     }
 
-    /// Those that have caught up take back what they had.
+    /// Restores the snapshots of the processes that have caught up.
     pub(super) fn restore(&mut self) {
         let mut waiting = std::mem::take(&mut self.restoring);
         waiting.retain(|(at, saved)| {
@@ -81,13 +82,13 @@ impl Run {
             return;
         }
         let age = self.sim.now() - saved.at;
-        // Where something came before the cache, nothing is restored.
+        // Nothing is restored if records were applied before the cache existed.
         let taken = self.caches[at.0].take_back(&saved.bytes, &self.items_of(at), age);
         self.judge.restored += taken.map_or(0, |taken| taken.restored);
         let entries: Vec<_> = self.caches[at.0].scan("").collect();
         for (key, item) in entries {
             if let Some(key) = self.spelt.iter().position(|text| text.as_bytes() == key) {
-                let key = u32::try_from(key).expect("invariant: keys are numbered in 32 bits");
+                let key = u32::try_from(key).expect("key number fits in u32");
                 self.judge.restored(&self.sim, at, key, item.value.version());
             }
         }

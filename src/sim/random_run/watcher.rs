@@ -1,9 +1,11 @@
-//! An application that watches a peer, and what it must have been told.
+//! A simulated watcher, and the checks on the events that it receives.
 //!
-//! It reads when it likes, from a channel that holds little, and asks for what it lacks, as a
-//! [`Watch`](crate::Watch) does. When its peer is gone, and now and then, it goes on at another one, with
-//! its cursor as text. The numbers of each origin have to follow one another, also from peer to peer;
-//! where some are missing it has to be told, and its peer may not have them.
+//! Like a [`Watch`](crate::Watch), it reads from a small channel and catches up from the log when
+//! it lags. It reads at random times. Periodically, and when its peer dies, it resumes at another
+//! peer from its serialised cursor.
+//!
+//! The sequence numbers of each origin must be consecutive, even across peers. A gap must be
+//! reported, and only if the peer does not have those records.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,33 +23,33 @@ use crate::watch::{
     Cursor, FlushCause, Flushes, Order, Unpacker, WatchBatch, WatchEvent, WatchFilter, read,
 };
 
-/// Batches that its channel holds.
+/// The capacity of the channel, in batches.
 const CHANNEL: usize = 8;
-/// Share of the moments at which it reads, if there is something.
+/// The probability of reading at each opportunity when the channel is not empty.
 const READS: f64 = 0.1;
-/// How long it stays with a peer.
+/// How long the watcher stays at one peer.
 const STAYS: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(8);
 
-/// See the module.
+/// An application that watches all records at one peer at a time.
 pub(super) struct Watcher {
     at: PeerAt,
     moves_at: Duration,
     order: Order,
     unpacker: Unpacker,
-    /// Of its peer. Those before it came there are not known.
+    /// The flushes of the current peer since the watcher moved there.
     flushes: Flushes,
     hasher: KeyHasher,
     channel: VecDeque<WatchBatch>,
     draw: Draw,
     tells_on_arrival: bool,
-    /// By origin: the first record that was issued after it began.
+    /// For each origin, the first record issued after the watcher started.
     issued: BTreeMap<Origin, u64>,
-    /// By origin: the last number that it was told.
+    /// For each origin, the last sequence number delivered.
     told: BTreeMap<Origin, u64>,
 }
 
 impl Run {
-    /// An application begins to watch.
+    /// Starts the watcher at the first running peer.
     pub(super) fn begin_to_watch(&mut self) {
         let Some(at) = self.sim.live().next() else { return };
         let hasher = self.sim.node(at).config().cluster.key_hasher();
@@ -70,7 +72,7 @@ impl Run {
         self.watcher = Some(watcher);
     }
 
-    /// It was told of everything that its peer has.
+    /// Checks that the watcher has received every record that its peer has.
     pub(super) fn end_watching(&mut self) {
         let Some(mut watcher) = self.watcher.take() else { return };
         watcher.stay_with_the_living(&self.sim);
@@ -89,7 +91,7 @@ impl Run {
 }
 
 impl Watcher {
-    /// Its peer's loop tells what happened, and it may read.
+    /// Queues the events of the watcher's peer, then possibly reads or moves to another peer.
     pub(super) fn go_on(&mut self, sim: &Sim, judge: &mut Judge, notes: &[Note]) {
         for note in notes {
             let told = match note {
@@ -126,7 +128,7 @@ impl Watcher {
         }
     }
 
-    /// Goes on at any peer that runs.
+    /// Resumes from the cursor at a random running peer.
     fn move_on(&mut self, sim: &Sim) {
         let able: Vec<PeerAt> = sim.live().filter(|&at| !sim.is_paused(at)).collect();
         if able.is_empty() {
@@ -134,8 +136,8 @@ impl Watcher {
         }
         self.at = *self.draw.pick(&able);
         self.moves_at = sim.now() + self.draw.time(STAYS);
-        let cursor = self.order.cursor().expect("invariant: it has begun").to_string();
-        let cursor: Cursor = cursor.parse().expect("invariant: its own text");
+        let cursor = self.order.cursor().expect("watcher has started").to_string();
+        let cursor: Cursor = cursor.parse().expect("cursor round-trips through text");
         self.order = Order::new(WatchFilter::all().after(cursor), &self.hasher);
         self.order.tells_on_arrival = self.tells_on_arrival;
         self.flushes = Flushes::new(sim.node(self.at).config().boot);
@@ -148,7 +150,7 @@ impl Watcher {
         }
     }
 
-    /// Reads until there is nothing left.
+    /// Reads and checks events until none is left.
     fn read(&mut self, sim: &Sim, judge: &mut Judge) {
         if !sim.is_alive(self.at) {
             return;

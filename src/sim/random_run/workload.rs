@@ -1,11 +1,11 @@
-//! What the applications do: write through their cache, read, load what they miss.
+//! The cache workload: writes, reads, and loads after a miss.
 //!
-//! A write begins, the source changes some time later, and the write ends some time after that; what
-//! only invalidates does so some time after the source has changed. A load reads the source some time
-//! after it began and stores the value some time after that. Keys with even numbers are read through
-//! the cache, so that their loads are shared; the others are loaded by hand, and their values have tags,
-//! some of them leases.
-//! Now and then many keys are invalidated at once.
+//! Operations are split into steps with random delays, so that they race. A write begins, commits
+//! to the source, then stores its value. A plain invalidation follows some time after the commit. A
+//! load begins, reads the source, then stores the value.
+//!
+//! Even keys are read through the cache, so their loads are shared. Odd keys are loaded manually
+//! and have tags, and some have leases. Occasionally, many keys are invalidated at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,85 +26,86 @@ use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
 use crate::types::PublishError;
 
-/// How often each cache is saved.
+/// The number of snapshots saved per peer.
 const SAVES: usize = 4;
-/// Reads for each write.
+/// The number of reads per write.
 const READS: u64 = 2;
-/// Writes in a burst, when bursts are part of the run.
+/// The number of writes in a burst, in runs that have bursts.
 const BURST: u64 = 64;
-/// A refused write is published after this, and what a stopped process wants to do waits as long.
+/// The delay before retrying a write that met backpressure, or an action of a paused process.
 const RETRY: Duration = Duration::from_millis(5);
-/// How long a load may take to read its source, and again to store it.
+/// The time that a load takes to read the source, and again to store the value.
 pub(super) const LOAD: std::ops::Range<Duration> =
     Duration::from_micros(20)..Duration::from_millis(200);
-/// From a change of the source to telling the cache, and from the beginning of a write to the change.
+/// The time from the start of a write to its commit, and from a commit to the cache update.
 pub(super) const COMMIT: std::ops::Range<Duration> =
     Duration::from_micros(1)..Duration::from_millis(50);
-/// Shares of writes that store a value, and that cover many keys. The rest invalidates one.
+/// The fractions of writes that store a value, and that cover many keys. The rest invalidate one
+/// key.
 const INSERTS: f64 = 0.5;
 const BROAD: f64 = 0.004;
-/// Tags that values have.
+/// The number of distinct tags.
 const TAGS: u32 = 8;
-/// Share of writes that are given up, after the source may have changed.
+/// The fraction of writes that are abandoned after the source may have changed.
 const FAILS: f64 = 0.05;
-/// Shares of writes that ask for a token, and of reads that bring one.
+/// The fraction of writes that request a token, and of reads that present one.
 const TOKENS: f64 = 0.1;
-/// Shares of invalidations that go ahead of others, and that are soft: to caches that keep nothing stale
-/// that is all the same.
+/// The fractions of invalidations that have high priority, and that are soft. A soft invalidation
+/// acts like any other on a cache that keeps no stale values.
 const AHEAD: f64 = 0.2;
 const SOFT: f64 = 0.3;
-/// Share of writes that are none: the peers in one zone are to load a key anew.
+/// The fraction of writes that only invalidate an unchanged key in one zone.
 const TARGETED: f64 = 0.01;
-/// Share of reads that take a stale value, where caches keep such.
+/// The fraction of reads that accept a stale value, if the caches keep them.
 const STALE: f64 = 0.3;
-/// Share of writes that wait for acknowledgements.
+/// The fraction of writes that wait for acknowledgements.
 const ACKS: f64 = 0.1;
 
-/// What happens next beside the peers' own doing.
+/// A scheduled step of the workload or the fault schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Act {
     Write,
     Read,
     WriteGroup,
     ReadGroup,
-    /// The source takes the change of a write that began.
+    /// A write commits to the source.
     Commit(u32),
-    /// A write whose source has changed ends.
+    /// A committed write stores its value.
     Insert(u32),
-    /// The source has changed, and the key is invalidated.
+    /// A key that changed at the source is invalidated.
     Publish(u32),
     LoadRead(u32),
     LoadFill(u32),
     Begin(u32),
     End(u32),
-    /// A fault that comes and goes does.
+    /// A flapping fault toggles.
     Flap(u32),
-    /// A process that was long in starting runs.
+    /// A process finishes its slow startup.
     Started(PeerAt),
-    /// Somebody looks after a lease, or nobody does.
+    /// A lease is renewed, revoked or left to lapse.
     Tend(usize),
-    /// Somebody writes a value that the mesh holds.
+    /// An application writes a last-writer-wins replicated value.
     Hold,
-    /// Somebody writes a value that others write too.
+    /// An application writes a merged (CRDT) value.
     Share,
     /// An application writes or updates a replicated value that expires.
     Expire,
-    /// A peer begins to hold them.
+    /// A peer opens or reopens the replicated namespaces.
     Open(PeerAt),
-    /// A cache is saved for the next process.
+    /// A cache is saved for the next process of the same name.
     Save(usize),
 }
 
-/// A load or a write under way, or a change that is not published yet.
+/// A load or write in flight, or a source change that is not published yet.
 pub(super) struct Pending {
     pub(super) at: PeerAt,
-    /// Of a group the first.
+    /// The key, or the first key of a group.
     pub(super) key: u32,
     pub(super) version: u32,
     pub(super) begun: Begun,
 }
 
-/// Whether values of a key have a tag: those that are read through the cache can't.
+/// Returns whether a key's entries have a tag. Entries that are read through the cache cannot.
 const fn has_tag(key: u32) -> bool {
     key < GROUPED && !key.is_multiple_of(2)
 }
@@ -113,12 +114,12 @@ fn tag_of(key: u32) -> [u8; 1] {
     [b'0' + (key % TAGS) as u8]
 }
 
-/// What a key's value is said to be made of, if it has a tag.
+/// Returns the key that a tagged key declares as its dependency.
 const fn depends_on(key: u32) -> u32 {
     key / 2
 }
 
-/// How values of a key are kept.
+/// Returns the entry options of a key.
 pub(super) fn options_of(key: u32) -> EntryOptions {
     if has_tag(key) {
         let options = EntryOptions::new().tag(tag_of(key));
@@ -128,11 +129,11 @@ pub(super) fn options_of(key: u32) -> EntryOptions {
     }
 }
 
-/// What the cache gave at the beginning.
+/// The handle that the cache returned when a pending operation began.
 pub(super) enum Begun {
     Nothing,
     Load(Reservation<Item>),
-    /// Ends the load that waits for it, if that did not find another to share.
+    /// Completes the load that waits for this read, unless the caller joined another load.
     Shared(Arc<Reading>),
     Write(Write<Item>),
     GroupLoad(Vec<Reservation<Item>>),
@@ -140,7 +141,7 @@ pub(super) enum Begun {
 }
 
 impl Run {
-    /// Plans all writes and reads until `end`.
+    /// Schedules all writes and reads until `end`.
     pub(super) fn plan_load(&mut self, end: Duration) {
         let now = self.sim.now();
         let span = nanos(end - now);
@@ -192,7 +193,7 @@ impl Run {
         }
     }
 
-    /// A peer whose application can act, if there is one.
+    /// Picks a peer that is running and neither paused nor leaving, if there is one.
     pub(super) fn any_peer(&mut self) -> Option<PeerAt> {
         let begin = self.draw.below(self.names.len());
         let rest = self.names[begin..].iter().chain(&self.names[..begin]).copied().flatten();
@@ -204,16 +205,16 @@ impl Run {
     }
 
     pub(super) fn any_key(&mut self) -> u32 {
-        // Some keys are hot: the lesser of two draws.
+        // Taking the smaller of two draws makes low keys hot.
         let keys = self.plan.keys as usize;
         let key = self.draw.below(keys).min(self.draw.below(keys));
-        u32::try_from(key).expect("invariant: keys are numbered in 32 bits")
+        u32::try_from(key).expect("key number fits in u32")
     }
 
     pub(super) fn put(&mut self, pending: Pending) -> u32 {
         let id = self.free.pop().unwrap_or_else(|| {
             self.pending.push(None);
-            u32::try_from(self.pending.len() - 1).expect("invariant: far fewer are pending")
+            u32::try_from(self.pending.len() - 1).expect("pending operation count fits in u32")
         });
         self.pending[id as usize] = Some(pending);
         id
@@ -221,7 +222,7 @@ impl Run {
 
     fn take(&mut self, id: u32) -> Pending {
         self.free.push(id);
-        self.pending[id as usize].take().expect("invariant: an act is on the agenda once")
+        self.pending[id as usize].take().expect("operation is scheduled only once")
     }
 
     fn write(&mut self) {
@@ -242,18 +243,18 @@ impl Run {
             self.at(later, Act::Commit(id));
             return;
         }
-        // It only invalidates, or there was no room to begin.
+        // A plain invalidation, by choice or because the queue was too full to begin a write.
         let version = self.judge.commit(key);
         let id = self.put(Pending { at, key, version, begun: Begun::Nothing });
         self.at(later, Act::Publish(id));
     }
 
-    /// The source changes many keys, which are then invalidated at once: all with one tag, prefix, or
-    /// last digit, or everything. Or there is a message for those who watch, and no key changes.
+    /// Changes many keys at the source and invalidates them at once: by tag, prefix, pattern or
+    /// cascade, or by clearing the cache. May instead publish a message, which changes no key.
     fn write_broad(&mut self, at: PeerAt) {
         let (cache, one) = (&self.caches[at.0], self.draw.below(self.plan.keys as usize) as u32);
         let (prefix, digit) = (key_text(one), one % 10);
-        // Keys, leases and held values have their own ways.
+        // These kinds have their own workloads.
         let own = [RecordKind::Key, RecordKind::Lease, RecordKind::Value, RecordKind::Push];
         let kinds = RecordKind::ALL.into_iter().filter(|kind| !own.contains(kind));
         let kind = kinds.collect::<Vec<_>>()[self.draw.below(6)];
@@ -284,7 +285,8 @@ impl Run {
         self.sim.wake(at);
     }
 
-    /// The source is elsewhere: it takes the change of a process that is stopped, or dies, too.
+    /// Commits a write. The source is remote, so this happens even if the process is paused or
+    /// dead.
     fn commit(&mut self, id: u32) {
         if let Some(pending) = &mut self.pending[id as usize] {
             for key in groups::together(pending.key) {
@@ -316,7 +318,7 @@ impl Run {
             Some(write.insert_with_options(self.unruly_item(at, version), &self.kept[key as usize]))
         };
         if written == Some(Written::Unpublished) {
-            return; // the peer has left, and its application was too slow
+            return; // the peer left before the write finished
         }
         self.judge.published(&self.sim, at, key, version);
         self.sim.wake(at);
@@ -331,7 +333,8 @@ impl Run {
         }
     }
 
-    /// Takes what is pending, if its application lives; if that is stopped, it is tried again later.
+    /// Takes a pending operation if its process can run. Drops it if the process is dead, and
+    /// reschedules it if the process is paused.
     fn take_able(&mut self, id: u32, again: fn(u32) -> Act) -> Option<Pending> {
         let pending = self.take(id);
         if !self.sim.is_alive(pending.at) {
@@ -368,7 +371,7 @@ impl Run {
                 let id = self.put(pending);
                 self.at(self.sim.now() + RETRY, Act::Publish(id));
             }
-            // The peer has left: its application is ending, and with it the write.
+            // The peer has left, so its application is exiting and abandons the write.
             Err(_) => {}
         }
     }
@@ -392,7 +395,7 @@ impl Run {
         self.load(at, key);
     }
 
-    /// Loads a key from the source.
+    /// Starts a load after a cache miss.
     pub(super) fn load(&mut self, at: PeerAt, key: u32) {
         if key.is_multiple_of(2) && self.load_once(at, key) {
             return;
@@ -434,7 +437,7 @@ impl Run {
         }
     }
 
-    /// Reads every key at every peer that runs.
+    /// Reads and checks every key at every running peer.
     pub(super) fn read_everything(&mut self) {
         for at in self.live() {
             for key in 0..self.plan.keys {
@@ -446,7 +449,7 @@ impl Run {
         }
     }
 
-    /// One lone write at a peer, now.
+    /// Commits and invalidates one key immediately.
     pub(super) fn write_alone(&mut self, at: PeerAt, key: u32) {
         let version = self.judge.commit(key);
         if self.caches[at.0].invalidate(&self.spelt[key as usize]).try_now().is_ok() {

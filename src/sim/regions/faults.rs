@@ -12,22 +12,24 @@ use super::{Region, World};
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
 
-/// Chances in each tick, where such a thing happens at all: in half of the worlds, each by itself. What happens everywhere hides the rest.
+/// Per-tick probabilities of each fault. Each is enabled independently in half of the runs, because
+/// a fault that always occurs would mask the others.
 const DEATHS: f64 = 0.000_7;
 const ALL_DIE: f64 = 0.000_2;
 const SPLITS: f64 = 0.000_7;
 const PAUSES: f64 = 0.000_7;
 const ALONE: f64 = 0.000_3;
 const STALLS: f64 = 0.000_7;
-/// A gateway dies so many times as often where it takes something in.
+/// The factor by which a gateway is more likely to crash while it is importing.
 const BUSY: f64 = 3.0;
-/// That a dead one comes back, that a link is cut, that one begins, and that it also carries what is from other regions.
+/// Per-tick probabilities that a crashed gateway restarts, that a link breaks, and that one opens.
 const RETURNS: f64 = 0.005;
 const CUTS: f64 = 0.001;
 const BEGINS: f64 = 0.005;
+/// The probability that a new link also forwards the records of a given third region.
 const WITH_OTHERS: f64 = 0.6;
 const LASTS: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(8);
-/// The share of processes whose wall clock is wrong by a little, and by how much.
+/// The fraction of processes whose wall clock is slightly wrong, and the size of the error.
 const SKEWED: f64 = 0.2;
 const SKEWED_BY: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(3_600);
 /// The same for wall clocks that are wrong by two days to ten years.
@@ -46,18 +48,19 @@ pub(super) fn draw_clock_skew(draw: &mut Draw) -> (Duration, bool) {
     }
 }
 
-/// How often something goes wrong in a world, in each tick: for each region,
+/// The per-tick fault probabilities of one run.
 pub(super) struct Rates {
-    /// one of its gateways dies,
+    /// One gateway of a region crashes.
     deaths: f64,
-    /// or all of them,
+    /// All gateways of a region crash.
     all_die: f64,
-    /// it falls into two parts, or a process of it is stopped, where horizons are strict,
+    /// A region is partitioned. Only under the strict policy.
     splits: f64,
+    /// A process is suspended. Only under the strict policy.
     pauses: f64,
-    /// or it has no links with others for a while;
+    /// A region temporarily loses all its links.
     alone: f64,
-    /// and for each link, nothing arrives for a while.
+    /// A link temporarily delivers nothing.
     stalls: f64,
 }
 
@@ -77,7 +80,7 @@ impl Rates {
     }
 }
 
-/// What is wrong with a region now, and until when.
+/// The faults in progress in a region, and when each ends.
 #[derive(Default)]
 pub(super) struct Trouble {
     split: Option<(Vec<usize>, Vec<usize>, Duration)>,
@@ -155,7 +158,7 @@ impl World {
         }
     }
 
-    /// All is well from now on.
+    /// Ends all faults and injects no more.
     pub(super) fn mend(&mut self) {
         for region in &mut self.regions {
             region.sim.mend();

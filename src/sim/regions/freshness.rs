@@ -1,6 +1,7 @@
-//! What peers claim to know of other regions, held against what was written there.
+//! Checks the cross-region watermarks that peers report.
 //!
-//! In: questions for gateways, all the time. Out: a finding for each value that is older than what a peer claims.
+//! Peers continually query their gateways for the freshness of other regions. A peer must not cache
+//! a version that was overwritten in another region before its watermark for that region.
 
 use std::mem::{replace, take};
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use weft_cache::BootTime;
 use super::{ITEMS, KEYS, LOADS, Question, World};
 use crate::sim::options::PeerAt;
 
-/// In each tick, for each region: the chance that a peer asks a gateway.
+/// The per-tick probability that a peer of a region queries a gateway.
 const ASKS: f64 = 0.02;
 
 impl World {
-    /// Peers ask gateways how old what came from the other region may be; what they then say of it is held against what was written.
+    /// Starts and advances freshness queries, then checks every peer's watermarks.
     pub(super) fn ask(&mut self) {
         let (pace, count) = (self.pace(ASKS), self.regions.len());
         for (number, region) in self.regions.iter().enumerate() {
@@ -48,7 +49,9 @@ impl World {
         }
     }
 
-    /// Returns false when the question is over. Answers cross splits: a small packet may get through where records are lost.
+    /// Advances a query. Returns false once it has finished.
+    ///
+    /// Responses cross partitions, because a small packet may get through where records are lost.
     fn go_on_asking(&mut self, question: &mut Question) -> bool {
         let &mut Question { peer, gateway, other, asked, .. } = question;
         let region = &self.regions[question.region];
@@ -98,7 +101,7 @@ impl World {
         *before = (moment.max(before.0), known.max(before.1));
         let writes =
             self.writes.iter().rev().filter(|write| write.region == other && write.at < known);
-        // The last write of a key asks the most.
+        // Only the last write of each key needs checking, since it is the strictest.
         let mut looked_at = [false; KEYS];
         for write in writes.filter(|write| !replace(&mut looked_at[write.key], true)) {
             let found = region.caches[at.0].get(&ITEMS[write.key]);

@@ -82,7 +82,7 @@ impl World {
         self.run_for(4 * SECOND);
     }
 
-    /// Has a replica with a wall clock `ahead` write one value and leave.
+    /// Makes a replica whose wall clock is `ahead` write one value and leave.
     fn write_from_future(&mut self, ahead: Duration) {
         self.regions[FROM].sim.set_calendar_wrong(PeerAt(3), ahead, false);
         self.write_cart(3, |carts| carts.set("skewed", &vec![0]));
@@ -175,7 +175,7 @@ fn clock_far_ahead_does_not_stop_merged_writes_after_restore() {
     assert_eq!(world.imported_cart("ann"), Some(vec![1, 1]), "by link");
 }
 
-/// Writes after a replica whose clock is days ahead. Returns the number of `applied` results too.
+/// Writes after a replica whose clock is days ahead. Also returns the number of `applied` results.
 fn write_after_skewed_replica(life: Life) -> (World, usize) {
     let mut world = World::unlinked((1, 4), life);
     world.run_with_claims(2 * SECOND);
@@ -196,7 +196,7 @@ fn checker_detects_versions_refused_by_the_clock() {
 
     let refusing = Life { versions_refused: true, ..Life::default() };
     let (world, applied) = write_after_skewed_replica(refusing);
-    assert!(applied == 0 && world.findings.is_empty(), "`applied` is withheld");
+    assert!(applied == 0 && world.findings.is_empty(), "`applied` should be withheld");
     assert!(!world.judge_values().is_empty());
 
     let planted = Planted { lacks_ignored: true, ..Planted::NONE };
@@ -209,7 +209,7 @@ fn shared_state_opened_by_many_peers_at_once_needs_few_packets() {
     const PEERS: u64 = 24;
     let mut sim = Sim::new(1);
     let peers: Vec<_> = (0..PEERS).map(|number| sim.start(&format!("web-{number}"))).collect();
-    sim.run_until("the peers have met", 20 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 20 * SECOND, Sim::agree);
     let packets = |sim: &mut Sim| {
         let before = sim.totals().packets;
         sim.run_for(4 * SECOND);

@@ -1,19 +1,20 @@
-//! Links between simulated regions: what one gateway imports from another.
+//! Simulated links between regions.
 //!
-//! In: pairs of gateways. Out: frames of a real exporter, which reach a real importer late, or not at all.
+//! A link runs the production exporter and importer, joined by an in-order pipe that delays frames
+//! and can stall or break.
 
 use super::operations::Inquired;
 use super::*;
 
-/// What an exporter reads of its peer's log.
+/// The exporter's view of its peer's record log.
 struct Reader<'a> {
     region: &'a Region,
     at: PeerAt,
     order: &'a mut Order,
     unpacker: &'a mut Unpacker,
-    /// The log is yet to answer.
+    /// Whether log reads are currently delayed.
     is_late: bool,
-    /// See [`Region::has_all`].
+    /// See [`Region::can_resume_any_cursor`].
     has_all: bool,
 }
 
@@ -48,22 +49,23 @@ impl Source for Reader<'_> {
     }
 }
 
-/// One gateway imports from another one.
+/// A one-way link from an exporting gateway to an importing one.
 pub(super) struct Link {
     pub(super) from: (usize, PeerAt),
     pub(super) to: (usize, PeerAt),
-    /// Regions whose records come too.
+    /// The third regions whose records are also forwarded.
     pub(super) others: Vec<usize>,
-    /// Begun once it is known from where on.
+    /// The export state, created once the importer has reported its resume position.
     pub(super) exports: Option<(Order, Unpacker, Exporter)>,
-    /// When what arrives.
+    /// Frames in flight, with their arrival times.
     pub(super) pipe: VecDeque<(Duration, Vec<u8>)>,
     pub(super) task: Option<Task>,
     pub(super) late_until: Duration,
-    /// Nothing that is sent arrives earlier.
+    /// No frame arrives before this time.
     pub(super) stalls_until: Duration,
-    /// The importer has said how late it is: when that arrives, and then what comes of it.
+    /// A freshness request in flight: its arrival time, and the importer's clock when it was sent.
     pub(super) said: Option<(Duration, u64)>,
+    /// A freshness request that the exporter is answering.
     pub(super) vouches: Option<(u64, Vouch)>,
     pub(super) gaps: Arc<Gaps>,
     pub(super) compares: Compares,
@@ -71,14 +73,15 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Whether a gateway is about to publish what it has imported.
+    /// Returns whether `importer` has frames from this link that it has yet to publish.
     pub(super) fn is_taking_in(&self, importer: (usize, PeerAt)) -> bool {
         self.to == importer && (self.task.is_some() || !self.pipe.is_empty())
     }
 }
 
 impl World {
-    /// Some gateway of a region begins to import from another one, and what comes there from others.
+    /// Opens a link between random gateways of two regions, which also forwards records from
+    /// `others`.
     pub(super) fn begin(&mut self, from: usize, to: usize, others: Vec<usize>) {
         let [one, other] = [from, to].map(|region| {
             let region_of = &self.regions[region];
@@ -121,7 +124,7 @@ impl World {
         self.links = links;
     }
 
-    /// Returns false when the link is over.
+    /// Advances both ends of a link. Returns false if the link has failed.
     fn go_on(&mut self, link: &mut Link) -> bool {
         let runs = |(region, at): (usize, PeerAt)| self.regions[region].runs(at);
         let (exporter_runs, importer_runs) = (runs(link.from), runs(link.to));
@@ -138,7 +141,7 @@ impl World {
         true
     }
 
-    /// The importer takes what has arrived. Returns false when it can't.
+    /// Imports the frames that have arrived. Returns false if the importer fails.
     fn take_in(&mut self, link: &mut Link) -> bool {
         let ((from, exporter), (to, importer)) = (link.from, link.to);
         loop {
@@ -187,11 +190,11 @@ impl World {
         true
     }
 
-    /// The exporter says what is new.
+    /// Exports new records and answers freshness requests.
     fn say(&mut self, link: &mut Link, importer_runs: bool) {
         let ((from, exporter), (to, importer)) = (link.from, link.to);
         let Some((order, unpacker, exports)) = &mut link.exports else { return };
-        // Whatever came, it is read in the log.
+        // Report a lag, so that all new records are read from the log.
         order.take(WatchBatch::Lagged(1));
         let region = &self.regions[from];
         let carried = Arc::clone(&region.importers[exporter.0].carried);
@@ -200,7 +203,7 @@ impl World {
         }
         let is_late = self.now < link.late_until;
         if is_late && order.cursor().is_none() {
-            return; // nothing is said before the log has said where it begins
+            return; // nothing is sent until the log has supplied the starting cursor
         }
         let mut frames = Frames::default();
         for note in region.notes.iter().filter(|_| is_late) {
@@ -208,7 +211,7 @@ impl World {
                 && *at == exporter
             {
                 let batch = unpacker.unpack(region.sim.node(exporter), arrival, 0, true);
-                exports.say_ahead(&carried, &batch, &mut frames).expect("invariant: it is short");
+                exports.say_ahead(&carried, &batch, &mut frames).expect("batch fits in a frame");
             }
         }
         let has_all = region.has_all();

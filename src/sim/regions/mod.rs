@@ -64,45 +64,47 @@ pub const PLANTS: [(&str, Planted); 10] = [
 
 const NAMES: [&str; 4] = ["hub", "eu", "us", "ap"];
 const REGIONS_MAX: usize = NAMES.len();
-/// The one that is linked with all others.
+/// The region that is linked to all others in a hub-and-spoke topology.
 const HUB: usize = 0;
-/// In each region: gateways, which may die, and all peers, one of them at least no gateway.
+/// The number of gateways per region. Only gateways crash.
 const GATEWAYS: std::ops::Range<u64> = 1..4;
+/// The number of peers per region, of which at least one is not a gateway.
 const PEERS: std::ops::Range<u64> = 3..6;
 const KEYS: usize = 60;
 const NAMESPACE: &str = "items";
-/// How long everything goes wrong, and how long it may take afterwards until all is well: a range that nobody has is given up after two
-/// minutes.
+/// The duration of the workload and its faults.
 const LOAD: Duration = Duration::from_secs(12);
+/// The time allowed for convergence. An unrecoverable range is abandoned after two minutes.
 const HEAL: Duration = Duration::from_secs(160);
 const JUDGE_EVERY: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(2);
 const CALM_TICK: Duration = Duration::from_millis(100);
-/// In each tick, for each region: chances of a write, and of a read.
+/// The per-tick probabilities of a write and of a read in each region.
 const WRITES: f64 = 0.02;
 const READS: f64 = 0.2;
-/// Share of writes that change two keys as one.
+/// The fraction of writes that change two keys atomically.
 const GROUPS: f64 = 0.2;
-/// And of the others, with a high priority.
+/// The fraction of the other writes that have high priority.
 const AHEAD: f64 = 0.2;
-/// That a log is not read for a while, and for how long.
+/// The per-tick probability that an exporter's log reads are delayed, and the length of the delay.
 const LATE: f64 = 0.002;
 const SPELLS: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_secs(3);
-/// That a gateway says how late it is.
+/// The per-tick probability that an importer sends a freshness request.
 const SAYS: f64 = 0.02;
-/// A peer that is well knows by the end that other regions are not further behind.
+/// The maximum age of a cross-region watermark at the end of a run.
 const BEHIND_MAX: Duration = Duration::from_secs(20);
-/// How long a load takes, and bytes on a link.
+/// The duration of a load.
 const LOADS: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_millis(40);
+/// The latency of a link.
 const DELAYS: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_millis(120);
-/// How long logs keep records, where that is short.
+/// The log retention in runs with short retention.
 const LOG_AGES: std::ops::Range<Duration> = Duration::from_millis(300)..Duration::from_secs(4);
-/// How late a packet is at most that others in its region overtake.
+/// The maximum extra delay of a reordered packet within a region.
 const LATE_BY: Duration = Duration::from_millis(300);
 const FINDINGS_MAX: usize = 20;
 const HELD_BYTES: usize = 1 << 20;
 
-/// The keys, as applications spell them.
+/// The cache keys of the workload.
 static ITEMS: LazyLock<[String; KEYS]> =
     LazyLock::new(|| std::array::from_fn(|key| format!("item-{key}")));
 
@@ -113,31 +115,32 @@ struct Region {
     sim: Sim,
     name: Label,
     life: Life,
-    /// Of its names, the first so many are gateways'.
+    /// The number of gateways, which are the first entries of `named_peers`.
     gateways: usize,
     trouble: Trouble,
-    /// By process.
+    /// The cache of each process.
     caches: Vec<Cache<u32>>,
-    /// Values that there is no source of.
+    /// The replica of each process.
     carts: Vec<Replicated<Vec<u8>>>,
     importers: Vec<Importer>,
-    /// By process and other region.
+    /// The freshness reports received, by process and remote region.
     claims: Vec<[Claims; REGIONS_MAX]>,
-    /// Up to when each knows what had been published there, by its own clock and in virtual time.
+    /// The watermark by process and remote region, on the process's clock and in virtual time.
     known: Vec<[(BootTime, Duration); REGIONS_MAX]>,
     flushes: Vec<Flushes>,
-    /// Who runs under each name now.
+    /// The current process for each peer name.
     names: Vec<PeerAt>,
     notes: Vec<Note>,
     astray: Astray,
     loads: Vec<(Duration, PeerAt, u32, Reservation<u32>)>,
 }
 
-/// How processes of a region start.
+/// The settings with which a region's processes start.
 #[derive(Clone, Copy, Default)]
 struct Life {
     log_age: Option<Duration>,
-    /// Horizons wait for whoever is gone: then also a split region promises nothing that does not hold.
+    /// Whether horizons wait for unreachable peers, so that even a partitioned region reports only
+    /// true watermarks.
     is_strict: bool,
     planted: Planted,
     /// Injected bug: only gateways are seeds, so a restarted one cannot miss an application peer.
@@ -146,7 +149,7 @@ struct Life {
     versions_refused: bool,
 }
 
-/// A write of a key that has returned: when, where, and the version.
+/// A completed write of a cached key.
 struct Write {
     at: Duration,
     region: usize,
@@ -155,15 +158,18 @@ struct Write {
     version: u32,
 }
 
-/// A question of a peer for a gateway of its region: when it was asked by its clock, and when it is answered.
+/// A peer's query to a gateway of its region for the freshness of another region.
 struct Question {
     region: usize,
     other: usize,
     peer: PeerAt,
     gateway: PeerAt,
+    /// When the query was sent, on the peer's clock.
     asked: BootTime,
+    /// When the gateway responds.
     until: Duration,
-    /// From then on the peer waits for the records that the answer rests on.
+    /// Set once the gateway has responded. The peer then waits for the records that the response
+    /// depends on.
     answer: Option<Vouch>,
 }
 
@@ -175,7 +181,7 @@ struct World {
     size: Size,
     is_calm: bool,
     rates: Rates,
-    /// Only the hub has links with others.
+    /// Whether only the hub has links to other regions.
     is_star: bool,
     links: Vec<Link>,
     truth: Vec<u32>,
@@ -185,7 +191,7 @@ struct World {
     inquires_about_values: Option<bool>,
     /// The number of inquiries that ended as applied.
     applied: usize,
-    /// The same time as `now`, for those who wait.
+    /// A copy of `now` for futures that wait for virtual time.
     clock: Arc<AtomicU64>,
     draw: Draw,
     planted: Planted,
@@ -198,7 +204,7 @@ impl Region {
         sim.watch();
         let mut region = Self {
             sim,
-            name: Label::new(name).expect("invariant: a name"),
+            name: Label::new(name).expect("valid region name"),
             life,
             gateways,
             trouble: Trouble::default(),
@@ -214,7 +220,7 @@ impl Region {
             loads: Vec::new(),
         };
         (0..peers).for_each(|place| region.start(place, draw));
-        region.sim.run_until("they have met", Duration::from_secs(20), Sim::agree);
+        region.sim.run_until("membership converges", Duration::from_secs(20), Sim::agree);
         let links = region.sim.links_mut();
         links.loss = *draw.pick(&[0.0, 0.05, 0.3]);
         links.doubled = *draw.pick(&[0.0, 0.0, 0.3]);
@@ -253,9 +259,9 @@ impl Region {
         self.carts.push(self.sim.replicated(at, replicated::NAMESPACE, replicated::HELD_BYTES));
         self.claims.push(Default::default());
         self.known.push([(BootTime::ZERO, Duration::ZERO); REGIONS_MAX]);
-        // Some say which keys they mean, and some only their hashes.
+        // Half of the peers publish full keys, and the others only hashes.
         let cache = self.sim.cache_builder(at, NAMESPACE).full_keys(place.is_multiple_of(2));
-        self.caches.push(cache.build().expect("invariant: a valid namespace"));
+        self.caches.push(cache.build().expect("valid namespace"));
         self.flushes.push(Flushes::new(self.sim.node(at).config().boot));
         if place == self.names.len() {
             self.names.push(at);
@@ -263,13 +269,16 @@ impl Region {
         self.names[place] = at;
     }
 
-    /// Whether a process does anything now.
+    /// Returns whether a process is alive and not paused.
     fn runs(&self, at: PeerAt) -> bool {
         self.sim.is_alive(at) && !self.sim.is_paused(at)
     }
 
-    /// Whether any gateway can go on from any cursor: logs keep everything, nobody has died, and the gateways' calendars agree, by which
-    /// one tells whether a cursor is older than itself.
+    /// Returns whether every gateway can resume from every cursor.
+    ///
+    /// That requires that logs retain everything, that no process has crashed, and that the
+    /// gateways' wall clocks agree, because a gateway uses its wall clock to tell whether a cursor
+    /// predates it.
     fn has_all(&self) -> bool {
         let calendar = |at: &PeerAt| self.sim.time_at(*at).wall;
         self.life.log_age.is_none()
@@ -277,13 +286,15 @@ impl Region {
             && self.names[..self.gateways].iter().all(|at| calendar(at) == calendar(&self.names[0]))
     }
 
-    /// A peer that no fault kills: what only a killed process knew is lost with it.
+    /// Picks a running peer that is not a gateway. Gateways can crash, which would lose the writes
+    /// that only they had.
     fn any_writer(&self, draw: &mut Draw) -> Option<PeerAt> {
         let at = *draw.pick(&self.names[self.gateways..]);
         self.runs(at).then_some(at)
     }
 
-    /// By some chance an application reads, and loads what is not there from its source, which is at a version now.
+    /// With probability `chance`, reads a key at a random peer and starts loading `version` on a
+    /// miss.
     fn may_read(
         &mut self,
         chance: f64,
@@ -298,7 +309,7 @@ impl Region {
         }
     }
 
-    /// Flushes are told to who reads the log.
+    /// Passes events to the scope checker, and records flushes for readers of the log.
     fn look(&mut self) {
         self.sim.take_notes(&mut self.notes);
         for note in &self.notes {
@@ -313,7 +324,7 @@ impl Region {
         }
     }
 
-    /// Ends loads that are due.
+    /// Completes the loads that are due.
     fn fill(&mut self, now: Duration) {
         let sim = &self.sim;
         let is_due =
@@ -343,7 +354,7 @@ impl World {
             }
             let gateways = draw.within(GATEWAYS);
             let peers = draw.within(PEERS).max(gateways + 1);
-            // Truncation: a handful.
+            // The casts cannot truncate: both counts are small.
             Region::new(name, (gateways as usize, peers as usize), life, &mut draw)
         };
         Self { size, ..Self::of(NAMES[..count].iter().map(region).collect(), life, draw) }
@@ -375,7 +386,7 @@ impl World {
 
     fn tick(&mut self, tick: Duration) {
         self.now += tick;
-        // Truncation: some hundred years.
+        // Nanoseconds fit in a `u64` for centuries.
         self.clock.store(self.now.as_nanos() as u64, Relaxed);
         for region in &mut self.regions {
             region.sim.run_to(self.now);
@@ -384,7 +395,7 @@ impl World {
         }
     }
 
-    /// Applications write and read.
+    /// Runs one tick of the cache workload in every region.
     fn apply_load(&mut self) {
         for (number, region) in self.regions.iter_mut().enumerate() {
             let key = self.draw.below(KEYS);
@@ -400,7 +411,7 @@ impl World {
                     if let Ok(group) = cache.begin_write_all([text, &ITEMS[other]]).try_now() {
                         self.truth[key] += 1;
                         self.truth[other] += 1;
-                        drop(group); // which invalidates both
+                        drop(group); // dropping the write invalidates both keys
                         for key in [key, other] {
                             let (at, version) = (self.now, self.truth[key]);
                             self.writes.push(Write {
@@ -423,7 +434,7 @@ impl World {
         }
     }
 
-    /// What each region needs, once all is well.
+    /// Returns the links that the topology needs, as `(from, to, forwarded third regions)`.
     fn ways(&self) -> Vec<(usize, usize, Vec<usize>)> {
         let mut ways = Vec::new();
         for from in 0..self.regions.len() {
@@ -438,7 +449,7 @@ impl World {
         ways
     }
 
-    /// Begins those of them that are not there.
+    /// Opens the required links that are missing.
     fn link_all(&mut self) {
         for (from, to, others) in self.ways() {
             if !self.links.iter().any(|link| (link.from.0, link.to.0) == (from, to)) {
@@ -447,17 +458,19 @@ impl World {
         }
     }
 
-    /// All regions but these two.
+    /// Returns all regions except these two.
     fn others(&self, one: usize, other: usize) -> impl Iterator<Item = usize> + use<> {
         (0..self.regions.len()).filter(move |region| ![one, other].contains(region))
     }
 
-    /// How often something happens in a tick, which is long when all is well.
+    /// Returns the per-tick probability of an event: `rate` during faults, and 1 in the long ticks
+    /// after healing.
     const fn pace(&self, busy: f64) -> f64 {
         if self.is_calm { 1.0 } else { busy }
     }
 
-    /// Every value that any cache has and the source does not, and every peer that knows nothing of another region since a moment.
+    /// Returns all violations, including cached values that differ from the source and watermarks
+    /// older than `watermark_min`.
     fn judge(&self, known_since: Duration) -> Vec<String> {
         let mut findings = self.findings.clone();
         findings.extend(self.judge_values());
@@ -487,7 +500,7 @@ impl World {
                 }
             }
         }
-        // What is wrong once is found wrong again and again.
+        // A single bug tends to be reported many times.
         findings.truncate(FINDINGS_MAX);
         findings
     }

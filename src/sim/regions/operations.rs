@@ -10,14 +10,14 @@ use weft_proto::member::MemberState;
 use super::*;
 use crate::region::{covers_region, inquiry, is_inquiry};
 
-/// In each tick, for each link: the chance that a writer asks.
+/// The per-tick probability that a writer starts an inquiry on a link.
 const ASKS: f64 = 0.01;
-/// The share of inquiries that concern replicated values.
+/// The fraction of inquiries that concern replicated values.
 const ABOUT_VALUES: f64 = 0.3;
 
-/// An inquiry on a link.
+/// A request for the status of a cross-region write, in progress on a link.
 pub(super) struct Inquired {
-    /// The place of the write. It is about all earlier ones of that writer too.
+    /// The index of the write. The inquiry also covers all earlier writes of the same writer.
     write: usize,
     /// The replicated writes that the inquiry covers, if it concerns their namespace.
     sets: Option<Vec<usize>>,
@@ -25,7 +25,7 @@ pub(super) struct Inquired {
 }
 
 enum Step {
-    /// Until the gateway that exports has the write.
+    /// Waiting for the exporting gateway to apply the write.
     Exporting(LocalBoxFuture<'static, Option<()>>),
     Exported,
     Crossing,
@@ -43,7 +43,7 @@ const fn namespace(is_about_values: bool) -> &'static str {
 }
 
 impl Inquired {
-    /// What is to follow the write on the link, once.
+    /// Returns the frames that follow the write on the link, the first time that they are due.
     pub(super) fn take_frames(&mut self) -> Option<Frames> {
         matches!(self.step, Step::Exported).then(|| {
             self.step = Step::Crossing;
@@ -104,7 +104,7 @@ impl World {
         Some(Inquired { write, sets, step })
     }
 
-    /// A frame has arrived, and all before it are taken in.
+    /// Starts recovery if `frame` is the inquiry. All earlier frames have been imported by then.
     pub(super) fn hear_of_inquiry(link: &mut Link, frame: &[u8]) {
         let Some(inquired) = link.inquired.as_mut().filter(|_| is_inquiry(frame)) else { return };
         let (gaps, namespace) = (Arc::clone(&link.gaps), namespace(inquired.sets.is_some()));
@@ -113,7 +113,8 @@ impl World {
         inquired.step = Step::Recovering(Box::pin(closed));
     }
 
-    /// Has a gateway ask the members that it considers live, as a real one does.
+    /// Makes a gateway request confirmation from the members that it considers live, as a real one
+    /// does.
     fn ask_peers(
         &self,
         (region, gateway): (usize, PeerAt),

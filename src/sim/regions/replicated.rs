@@ -1,7 +1,7 @@
-//! Values that the meshes hold themselves, written in all regions: in the end they are the same everywhere.
+//! Workload and checks of replicated values that are written in every region.
 //!
-//! In: writes and deletions, each with what its writer saw before. Out: a finding where regions differ, where a value is back that somebody
-//! has replaced, or where one is gone that nobody has deleted.
+//! Each change records the value that its writer had observed. Reports regions that diverge,
+//! overwritten values that reappear, and values that disappear without a deletion.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -23,13 +23,13 @@ use crate::sim::rng::Draw;
 pub(super) const NAMESPACE: &str = "carts";
 pub(super) const HELD_BYTES: usize = 64 << 20;
 const KEYS: usize = 30;
-/// In each tick, for each region: the chance of a write.
+/// The per-tick probability of a write in each region.
 const WRITES: f64 = 0.02;
-/// Shares of writes that delete, where a key may be deleted, and whose value takes more than one record.
+/// The fractions of writes that delete (if the key is deletable), and that exceed one record.
 const DELETIONS: f64 = 0.4;
 const LONG: f64 = 0.03;
 const LONG_BYTES: usize = 70_000;
-/// Values are compared so often, whatever is known to be missing.
+/// The interval of anti-entropy over a link, even if no record is known to be missing.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 
 type Writing = std::pin::Pin<Box<dyn Future<Output = Result<(), ReplicatedError>>>>;
@@ -39,14 +39,15 @@ pub(super) struct Change {
     region: usize,
     at: PeerAt,
     key: usize,
-    /// What its writer saw, and what it is since then: numbers of writes.
+    /// The write number of the value that the writer observed.
     saw: Option<u64>,
+    /// The write number of the new value, or `None` for a deletion.
     now: Option<u64>,
-    /// `None` when it is done.
+    /// The call in flight, or `None` once it has completed.
     writing: Option<Writing>,
 }
 
-/// Comparing over a link.
+/// The state of anti-entropy over a link.
 #[derive(Default)]
 pub(super) struct Compares {
     is_due: bool,
@@ -54,7 +55,7 @@ pub(super) struct Compares {
     under_way: Option<std::pin::Pin<Box<dyn Future<Output = bool>>>>,
 }
 
-/// A gateway of another region, some time away.
+/// A gateway of another region, reached with link latency.
 struct Far {
     registry: Arc<Registry>,
     publisher: Publisher,
@@ -67,7 +68,7 @@ struct Far {
 impl Far {
     async fn travel(&mut self) {
         let (now, time) = (Arc::clone(&self.now), self.draw.time(DELAYS));
-        // Truncation: some hundred years.
+        // Nanoseconds fit in a `u64` for centuries.
         let arrives = now.load(Relaxed) + time.as_nanos() as u64;
         poll_fn(|_| if now.load(Relaxed) < arrives { Poll::Pending } else { Poll::Ready(()) })
             .await;
@@ -94,7 +95,7 @@ fn key(number: usize) -> String {
     format!("cart-{number}")
 }
 
-/// Whether a key may be deleted.
+/// Returns whether the workload may delete a key.
 const fn is_deletable(key: usize) -> bool {
     key.is_multiple_of(2)
 }
@@ -102,11 +103,11 @@ const fn is_deletable(key: usize) -> bool {
 impl World {
     fn value(&self, region: usize, at: PeerAt, number: usize) -> Option<u64> {
         let found = self.regions[region].carts[at.0].get(key(number));
-        let found = found.expect("invariant: any bytes will do")?;
-        Some(u64::from_le_bytes(*found.first_chunk().expect("invariant: as it was written")))
+        let found = found.expect("raw values always decode")?;
+        Some(u64::from_le_bytes(*found.first_chunk().expect("value starts with its write number")))
     }
 
-    /// Applications write and delete.
+    /// Runs one tick of the replicated workload in every region.
     pub(super) fn change_values(&mut self) {
         for region in 0..self.regions.len() {
             let Some(at) = self.regions[region].any_writer(&mut self.draw) else { continue };
@@ -188,7 +189,7 @@ impl World {
         }
     }
 
-    /// Goes on comparing the values of both ends of a link.
+    /// Starts or advances anti-entropy between the two ends of a link.
     pub(super) fn compare_values(&mut self, link: &mut Link) {
         let ((from, exporter), (to, importer)) = (link.from, link.to);
         link.compares.is_due |= !link.gaps.take_due().is_empty() && !self.planted.lacks_ignored;
@@ -222,7 +223,7 @@ impl World {
         }
     }
 
-    /// What is wrong with the values in the end.
+    /// Returns the violations in the final state of the replicas.
     pub(super) fn judge_values(&self) -> Vec<String> {
         let mut findings = Vec::new();
         let done = || self.changes.iter().filter(|change| change.writing.is_none());

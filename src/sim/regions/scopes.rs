@@ -1,7 +1,7 @@
-//! Changes that only some regions are to hear of.
+//! Workload and checks of invalidations that are scoped to some regions.
 //!
-//! In: keys that one region writes, and some others cache. Out: a finding where one of these has an old value in the end, or where a region
-//! applies what is not for it.
+//! Each scoped key is written in one region and cached in others. Reports stale values in a
+//! destination region, and records that are applied outside their scope.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,11 @@ use crate::sim::world::{CLUSTER, Sim};
 use crate::watch::Unpacker;
 
 const KEYS: usize = 12;
-/// In each tick: the chance of a write, and that a region reads.
+/// The per-tick probabilities of a write, and of a read in each region.
 const WRITES: f64 = 0.02;
 const READS: f64 = 0.05;
 
-/// A key, the region that writes it, and those that hear of that.
+/// A key, the region that writes it, and the regions that receive its invalidations.
 pub(super) struct Scope {
     key: String,
     from: usize,
@@ -26,16 +26,17 @@ pub(super) struct Scope {
     version: u32,
 }
 
-/// What a region has published that is not for it.
+/// Detects records that a region publishes although it is outside their scope.
 pub(super) struct Astray {
-    /// By hash: whether it may pass through. What is for no other region leaves none.
+    /// For each out-of-scope key hash, whether it may pass through in transit. A key without
+    /// destinations must never leave its region.
     keys: BTreeMap<u64, bool>,
     unpacker: Unpacker,
     found: BTreeSet<u64>,
 }
 
 fn hasher() -> KeyHasher {
-    ClusterName::new(CLUSTER).expect("invariant: a valid name").key_hasher()
+    ClusterName::new(CLUSTER).expect("valid cluster name").key_hasher()
 }
 
 impl Astray {
@@ -52,7 +53,7 @@ impl Astray {
                     self.keys.get(hash).is_some_and(|&may_pass| !(may_pass && run.is_in_transit()))
                 };
                 self.found.extend(batch.hashes[run.records.clone()].iter().filter(is_astray));
-                // So a record crosses fewer links than there are regions.
+                // No region may repeat, so a record crosses fewer links than there are regions.
                 let via = run.via.iter().flat_map(|via| via.iter().map(Label::as_str));
                 let way: Vec<&str> =
                     run.region.as_deref().into_iter().chain(via).chain([here.as_str()]).collect();
@@ -63,7 +64,7 @@ impl Astray {
     }
 }
 
-/// Draws who writes which key, for whom.
+/// Draws the writing region and the destinations of each scoped key.
 pub(super) fn draw(regions: &mut [Region], draw: &mut Draw) -> Vec<Scope> {
     let hasher = hasher();
     let mut scopes = Vec::new();
@@ -81,7 +82,7 @@ pub(super) fn draw(regions: &mut [Region], draw: &mut Draw) -> Vec<Scope> {
 }
 
 impl World {
-    /// Applications write and read such keys.
+    /// Runs one tick of the scoped workload.
     pub(super) fn change_some(&mut self) {
         let scope = self.draw.below(KEYS);
         let scope = &mut self.scopes[scope];
@@ -101,7 +102,7 @@ impl World {
         }
     }
 
-    /// What is wrong with such keys in the end.
+    /// Returns the violations in the final state of the scoped keys.
     pub(super) fn judge_scopes(&self) -> Vec<String> {
         let mut findings = Vec::new();
         for (place, region) in self.regions.iter().enumerate() {

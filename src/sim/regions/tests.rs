@@ -1,11 +1,12 @@
-//! What random runs of regions show too rarely, each by a script.
+//! Scripted gateway scenarios that random runs reach too rarely.
 
 use futures_util::FutureExt as _;
 
 use super::*;
 use crate::sim::tests::replicated::finish;
 
-/// A gateway publishes a record, says that another region is fresh, and dies. Whether another peer takes its word.
+/// Returns whether a peer accepts the freshness report of a gateway that published a record and
+/// then crashed.
 fn is_believed(is_record_lost: bool) -> bool {
     let life = Life::default();
     let mut region = Region::new("eu", (1, 3), life, &mut Draw::new(1));
@@ -13,13 +14,13 @@ fn is_believed(is_record_lost: bool) -> bool {
     region.sim.mend();
     region.sim.run_for(Duration::from_secs(3));
     region.sim.split(&[0], &[1, 2], is_record_lost);
-    region.caches[gateway.0].invalidate("item-1").try_now().expect("there is room");
+    region.caches[gateway.0].invalidate("item-1").try_now().expect("queue has capacity");
     let importer = &region.importers[gateway.0];
-    let us = Neighbour { region: Label::new("us").expect("a name"), others: [].into() };
+    let us = Neighbour { region: Label::new("us").expect("valid region name"), others: [].into() };
     let frame = in_frames(fresh(&importer.carried, (0, 0), None)).next().expect("one frame");
     finish(&mut region.sim, gateway, importer.take_bytes(&us, &Gaps::default(), &frame))
-        .expect("it is taken");
-    let told = importer.freshness("us").expect("it knows");
+        .expect("frame is imported");
+    let told = importer.freshness("us").expect("gateway has a watermark");
     region.sim.crash(gateway);
     finish(&mut region.sim, peer, told.reach(&region.importers[peer.0].registry)).is_some()
 }
@@ -35,15 +36,15 @@ fn no_region_counts_as_fresh_before_what_came_from_it_is_numbered() {
     let life = Life::default();
     let mut region = Region::new("eu", (1, 3), life, &mut Draw::new(1));
     let at = region.names[0];
-    // It waits in the queue, as records of other regions do.
-    region.caches[at.0].invalidate("item-1").try_now().expect("there is room");
-    let us = Neighbour { region: Label::new("us").expect("a name"), others: [].into() };
+    // The record waits in the publish queue, as imported records do.
+    region.caches[at.0].invalidate("item-1").try_now().expect("queue has capacity");
+    let us = Neighbour { region: Label::new("us").expect("valid region name"), others: [].into() };
     let frame =
         in_frames(fresh(&region.importers[at.0].carried, (0, 0), None)).next().expect("one frame");
     let importer = region.importers[at.0].clone();
     let gaps = Gaps::default();
     let mut taken = Box::pin(importer.take_bytes(&us, &gaps, &frame));
-    assert!(taken.as_mut().now_or_never().is_none(), "the record has no number yet");
+    assert!(taken.as_mut().now_or_never().is_none(), "import should wait for the queued record");
     region.sim.wake(at);
     region.sim.run_for(Duration::from_millis(100));
     assert!(matches!(taken.now_or_never(), Some(Ok(0))));
@@ -54,8 +55,8 @@ pub(super) const FROM: usize = 0;
 pub(super) const TO: usize = 1;
 
 impl World {
-    /// Two regions of four in which nothing goes wrong by itself. The first peer of one imports from the first of the other, and all
-    /// there have a copy of a key.
+    /// Returns two fault-free regions of four peers, linked through the first peer of each. Every
+    /// peer of the importing region caches the key `ann`.
     fn scripted(planted: Planted) -> Self {
         let (life, mut draw) = (Life { planted, ..Life::default() }, Draw::new(1));
         let regions = ["eu", "us"].map(|name| Region::new(name, (1, 4), life, &mut draw));
@@ -77,11 +78,11 @@ impl World {
     }
 
     fn invalidate(&mut self, (region, at): (usize, usize), key: &str) {
-        self.regions[region].caches[at].invalidate(key).try_now().expect("there is room");
+        self.regions[region].caches[at].invalidate(key).try_now().expect("queue has capacity");
         self.regions[region].sim.wake(PeerAt(at));
     }
 
-    /// The gateway that imports dies, and the second peer goes on.
+    /// Crashes the importing gateway and fails over to the second peer.
     fn take_over(&mut self) {
         self.regions[TO].sim.crash(PeerAt(0));
         self.regions[TO].names.swap(0, 1);
@@ -108,11 +109,12 @@ fn what_a_gateway_says_rests_on_the_records_of_the_one_before_it() {
         let from = world.neighbour(FROM, &[]);
         let Region { sim, importers, .. } = &mut world.regions[TO];
         sim.crash(PeerAt(0));
-        finish(sim, PeerAt(1), importers[1].position(&from)).expect("it goes on");
-        let frame = in_frames(fresh(&importers[1].carried, (0, 0), None)).next().expect("one");
+        finish(sim, PeerAt(1), importers[1].position(&from)).expect("gateway resumes");
+        let frame =
+            in_frames(fresh(&importers[1].carried, (0, 0), None)).next().expect("one frame");
         finish(sim, PeerAt(1), importers[1].take_bytes(&from, &Gaps::default(), &frame))
-            .expect("it is taken");
-        let told = importers[1].freshness("eu").expect("it knows");
+            .expect("frame is imported");
+        let told = importers[1].freshness("eu").expect("gateway has a watermark");
         finish(sim, PeerAt(3), told.reach(&importers[3].registry)).is_some()
     };
     assert!(!is_misled(Planted::NONE));
@@ -123,7 +125,7 @@ fn what_a_gateway_says_rests_on_the_records_of_the_one_before_it() {
 fn a_gateway_does_not_go_on_from_a_note_whose_records_died_with_its_writer() {
     let is_stale = |planted| {
         let mut world = World::scripted(planted);
-        // So that a note is due soon.
+        // Make the gateway publish its cursor soon.
         world.invalidate((FROM, 3), "bob");
         let head = |world: &World| world.regions[TO].sim.node(PeerAt(0)).records_issued();
         let before = head(&world);
@@ -137,7 +139,7 @@ fn a_gateway_does_not_go_on_from_a_note_whose_records_died_with_its_writer() {
             world.run_for(CALM_TICK);
         }
         world.run_for(CALM_TICK);
-        // Its note arrives, and nobody can ask it for what came before.
+        // The cursor arrives, but the records before it cannot be pulled from the gateway.
         world.regions[TO].sim.cut(0, 1, false);
         world.run_for(SECOND * 3 / 2);
         world.take_over();

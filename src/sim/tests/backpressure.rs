@@ -9,13 +9,13 @@ use crate::types::PublishError;
 const QUEUE_RECORDS: u8 = 16;
 const KEYS: u8 = 100;
 
-/// Returns a lossy mesh of two, with the caches of a writer and of a reader that holds every key.
+/// Returns a lossy two-peer mesh, with the caches of a writer and of a reader that has every key.
 fn mesh() -> (Sim, Cache<u8>, Cache<u8>) {
     let mut sim = Sim::new(1);
     let mut options = StartOptions::new("writer");
     options.queue_records = QUEUE_RECORDS.into();
     let peers = [sim.start_with(options), sim.start("reader")];
-    sim.run_until("the peers have met", Duration::from_secs(10), Sim::agree);
+    sim.run_until("membership converges", Duration::from_secs(10), Sim::agree);
     sim.run_for(Duration::from_secs(2));
     sim.links_mut().loss = 0.2;
     let [writer, reader] = peers.map(|at| sim.cache::<u8>(at, "users"));

@@ -11,13 +11,13 @@ use crate::sim::random_run::{self, Plan};
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Asserts that the key expires at `ends` on every replica, within a tenth of a second.
+/// Asserts that the key expires at `deadline` on every replica, within a tenth of a second.
 #[track_caller]
 fn assert_deadline(sim: &Sim, replicas: &[Replicated<Vec<u8>>], key: &str, ends: Duration) {
     for replica in replicas {
         let left = replica.meta(key).ok().flatten().and_then(|meta| meta.ends_in);
         let found = sim.now() + left.expect("the value has a deadline");
-        assert!(found.abs_diff(ends) < SECOND / 10, "{key} ends at {found:?}, not {ends:?}");
+        assert!(found.abs_diff(ends) < SECOND / 10, "{key} expires at {found:?}, not {ends:?}");
     }
 }
 
@@ -95,7 +95,7 @@ fn updates_do_not_move_the_deadline() {
         write(&mut sim, peers[0], replicas[0].set("ann", &vec![]).ttl(60 * SECOND)).unwrap();
     }
     for number in 0..800 {
-        // First one writer, which shows rounding; then two in turn, which shows transit times.
+        // One writer exposes rounding errors, then two alternating writers expose transit times.
         let at = if number < 400 { 0 } else { number % 2 };
         sim.run_for(Duration::from_micros(10_300));
         finish(&mut sim, peers[at], plain[at].update("ann", |value| value)).unwrap();

@@ -1,4 +1,5 @@
-//! Bugs on purpose that random runs show too rarely. Each script holds without its bug, and fails with it.
+//! Scripted tests for the injected bugs that random runs expose too rarely. Each scenario passes
+//! without its bug and fails with it.
 
 use std::slice;
 use std::time::Duration;
@@ -8,10 +9,11 @@ use crate::replicated::Replicated;
 use crate::sim::{Note, PeerAt, Plant, Sim, StartOptions};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A window of some ten thousand records.
+/// Gives a send window of about ten thousand records.
 const SOCKET_BYTES: u32 = 128 * 1024;
 
-/// Plays a script on three peers that have met. It returns whether its promise was kept.
+/// Runs `script` on a three-peer mesh, without and with `plant`. The script returns whether its
+/// invariant held, which must be true only without the bug.
 fn finds(plant: Plant, script: impl Fn(&mut Sim, [PeerAt; 3]) -> bool) {
     assert!(plant.is_scripted());
     for plant in [None, Some(plant)] {
@@ -19,17 +21,17 @@ fn finds(plant: Plant, script: impl Fn(&mut Sim, [PeerAt; 3]) -> bool) {
         let options =
             |name| StartOptions { plant, socket_buffer: SOCKET_BYTES, ..StartOptions::new(name) };
         let peers = ["a", "b", "c"].map(|name| sim.start_with(options(name)));
-        sim.run_until("they have met", 10 * SECOND, Sim::agree);
+        sim.run_until("membership converges", 10 * SECOND, Sim::agree);
         sim.run_for(3 * SECOND);
         assert_eq!(script(&mut sim, peers), plant.is_none(), "with {plant:?}");
     }
 }
 
-/// Opens the namespace, and waits until the peer says that it has all of it.
+/// Opens the namespace and waits until the replica reports being synchronised.
 fn open(sim: &mut Sim, at: PeerAt) -> Replicated<Vec<u8>> {
     let held = sim.replicated(at, "carts", 1 << 20);
     while !held.state().is_whole {
-        assert!(sim.now() < 60 * SECOND, "it is never whole");
+        assert!(sim.now() < 60 * SECOND, "timed out waiting for the replica to synchronise");
         sim.step();
     }
     held
@@ -40,13 +42,15 @@ fn no_horizon_passes_a_record_that_waits_in_a_queue() {
     finds(Plant::QueueIgnored, |sim, [a, b, c]| {
         let [writer, reader] = [a, b].map(|at| sim.cache::<u32>(at, "users"));
         reader.reserve("ann").fill(1);
-        // Without its confirmations the window is full for a second.
+        // Without confirmations from `c`, the send window stays full for a second.
         sim.cut(sim.host(c), sim.host(a), true);
         for key in (0..40_000).map(|number| number.to_string()).chain(["ann".to_owned()]) {
             writer.invalidate(key).try_now().unwrap();
         }
         let issued = Some(sim.clock_at(b));
-        sim.run_until("it has passed", 30 * SECOND, |sim| sim.node(b).horizon() > issued);
+        sim.run_until("horizon passes the write", 30 * SECOND, |sim| {
+            sim.node(b).horizon() > issued
+        });
         reader.get("ann").is_none()
     });
 }
@@ -58,7 +62,7 @@ fn a_write_that_comes_again_long_after_its_deletion_sets_nothing() {
         sim.watch();
         set(sim, a, &first, "ann", "1");
         write(sim, a, first.delete("ann")).unwrap();
-        sim.run_for(80 * SECOND); // it is no longer kept in mind what is gone
+        sim.run_for(80 * SECOND); // the tombstone expires
         let mut notes = Vec::new();
         sim.take_notes(&mut notes);
         let (_, set) = notes.iter().find_map(Note::records).unwrap();

@@ -1,4 +1,5 @@
-//! Fixed seeds hold and replay. `weft-sim plants` shows that bugs on purpose are found.
+//! Simulator tests: fixed seeds pass and replay exactly. `weft-sim plants` checks that injected
+//! bugs are detected.
 
 mod backpressure;
 mod deadlines;
@@ -18,7 +19,7 @@ use super::{Sim, scale};
 #[test]
 fn fixed_seeds_keep_every_promise() {
     const RUNS: u64 = 4;
-    // In one of these a process takes back what an earlier one had saved.
+    // One of these seeds restores a snapshot.
     let seeds = Seeds { from: 12, count: RUNS, most: None, threads: 1, until_failure: false };
     let results = campaign::run(&seeds, None, |_| {});
     assert_eq!(results.failed, []);
@@ -51,7 +52,10 @@ fn a_small_mesh_costs_the_same_each_time_and_a_death_in_it_is_seen_within_five_s
     assert_eq!(idle, scale::idle(5, 1));
     assert!(idle.packets > 1.0 && idle.packets < 40.0, "{idle:?}");
     let counted: f64 = idle.kinds.iter().sum();
-    assert!((counted - idle.packets).abs() < 0.001, "packets that are not counted: {idle:?}");
+    assert!(
+        (counted - idle.packets).abs() < 0.001,
+        "packet kinds should add up to the total: {idle:?}"
+    );
     assert!(idle.horizon_lag[1] < Duration::from_secs(1), "{idle:?}");
     assert!(idle.detection[1] < Duration::from_secs(5), "{idle:?}");
 }
@@ -60,16 +64,18 @@ fn a_small_mesh_costs_the_same_each_time_and_a_death_in_it_is_seen_within_five_s
 fn a_test_of_an_application_can_hold_and_cut_the_mesh() {
     let mut sim = Sim::new(1);
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
-    sim.run_until("they have met", Duration::from_secs(5), Sim::agree);
+    sim.run_until("membership converges", Duration::from_secs(5), Sim::agree);
     let users = peers.map(|at| sim.cache::<&str>(at, "users"));
     assert!(users[2].reserve("ann").fill("old"));
     sim.split(&[0, 1], &[2], true);
     _ = users[0].begin_write("ann").try_now().unwrap().insert("new");
     sim.run_for(Duration::from_secs(20));
-    assert_eq!(users[2].get("ann"), Some("old"), "nothing can reach it");
+    assert_eq!(users[2].get("ann"), Some("old"), "partitioned peer should keep its value");
     assert_eq!(sim.node(peers[0]).live_members(), 1);
     sim.mend();
-    sim.run_until("it has heard", Duration::from_secs(40), |_| users[2].get("ann").is_none());
+    sim.run_until("invalidation arrives", Duration::from_secs(40), |_| {
+        users[2].get("ann").is_none()
+    });
     sim.crash(peers[0]);
-    sim.run_until("its death is known", Duration::from_secs(10), Sim::agree);
+    sim.run_until("crash is detected", Duration::from_secs(10), Sim::agree);
 }

@@ -63,7 +63,7 @@ fn size_limit_counts_neither_replaced_nor_expired_values() {
     let mut sim = Sim::new(1);
     let a = sim.start("a");
     let replica = sim.replicated(a, "carts", 11_210);
-    sim.run_until("it is synchronised", 30 * SECOND, |_| replica.state().is_whole);
+    sim.run_until("replica synchronises", 30 * SECOND, |_| replica.state().is_whole);
     let mut put =
         |key: u8, bytes| write(&mut sim, a, replica.set([key], &vec![0; bytes]).ttl(SECOND));
     (0..10).for_each(|key| put(key, 1_000).unwrap());
@@ -108,7 +108,7 @@ fn watchers_are_told_when_a_restored_replica_changes_values() {
     assert_eq!(sim.processes[a.0].repairs, 0, "records announce ordinary writes");
     let restored = sim.start("restored");
     let _restored = sim.replicated_from(restored, "carts", LIMIT, &path).unwrap();
-    sim.run_until("it has the value", 30 * SECOND, |_| replicas[0].len() == 301);
+    sim.run_until("restored value is replicated", 30 * SECOND, |_| replicas[0].len() == 301);
     sim.run_for(SECOND);
     assert_eq!(sim.processes[a.0].repairs, 1);
 }
@@ -121,7 +121,7 @@ fn expiring_values_do_not_cause_static_values_to_be_sent() {
         sim.run_for(SECOND * 15 / 2);
         let b = sim.start("b");
         let other = sim.replicated(b, "carts", LIMIT);
-        sim.run_until("it is synchronised", 30 * SECOND, |_| other.state().is_whole);
+        sim.run_until("replica synchronises", 30 * SECOND, |_| other.state().is_whole);
         sim.links_mut().delay = SECOND / 100;
         let mut set_all = |writes: Vec<_>| {
             for some in writes.chunks(500) {

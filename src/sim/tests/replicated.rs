@@ -1,4 +1,4 @@
-//! Values that the mesh itself holds.
+//! Scripted scenarios for replicated namespaces.
 
 use std::path::Path;
 use std::task::{Context, Poll, Waker};
@@ -18,7 +18,7 @@ use crate::types::Raw;
 const SECOND: Duration = Duration::from_secs(1);
 const LIMIT: usize = 64 << 20;
 
-/// Plays on until what an application waits for is there.
+/// Advances the simulation until `future` completes, waking `peer` between polls.
 pub(in crate::sim) fn finish<F: Future>(sim: &mut Sim, at: PeerAt, future: F) -> F::Output {
     finish_all(sim, [at], future)
 }
@@ -37,10 +37,10 @@ pub(super) fn finish_all<F: Future, const N: usize>(
         peers.into_iter().for_each(|at| sim.wake(at));
         sim.run_for(Duration::from_millis(1));
     }
-    panic!("it is not told what became of its call");
+    panic!("future did not complete within 30 s of virtual time");
 }
 
-/// Has an application write, and waits until its peer shows it.
+/// Runs a replicated write until it is visible locally.
 pub(super) fn write(
     sim: &mut Sim,
     at: PeerAt,
@@ -59,14 +59,16 @@ pub(super) fn get(held: &Replicated<Vec<u8>>, key: &str) -> Option<String> {
     held.get(key).unwrap().map(|value| String::from_utf8(value).unwrap())
 }
 
-/// A mesh whose peers all hold a namespace.
+/// Returns a mesh in which every peer has a synchronised replica.
 pub(super) fn holders<const N: usize>(
     names: [&str; N],
 ) -> (Sim, [PeerAt; N], [Replicated<Vec<u8>>; N]) {
     let mut sim = Sim::new(1);
     let peers = names.map(|name| sim.start(name));
     let held = peers.map(|at| sim.replicated(at, "carts", LIMIT));
-    sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
+    sim.run_until("all replicas synchronise", 30 * SECOND, |_| {
+        held.iter().all(|one| one.state().is_whole)
+    });
     (sim, peers, held)
 }
 
@@ -74,7 +76,11 @@ pub(super) fn holders<const N: usize>(
 fn what_one_peer_writes_all_others_have() {
     let (mut sim, peers, held) = holders(["a", "b", "c"]);
     set(&mut sim, peers[0], &held[0], "ann", "apple");
-    assert_eq!(get(&held[0], "ann").as_deref(), Some("apple"), "it shows here when it is done");
+    assert_eq!(
+        get(&held[0], "ann").as_deref(),
+        Some("apple"),
+        "completed write should be visible locally"
+    );
     sim.run_for(SECOND / 100);
     assert!(held.iter().all(|held| get(held, "ann").as_deref() == Some("apple")));
     set(&mut sim, peers[1], &held[1], "ann", "pear");
@@ -96,7 +102,7 @@ fn who_comes_later_copies_everything_however_long() {
     let joiner = sim.start("c");
     sim.links_mut().loss = 0.3;
     let late = sim.replicated(joiner, "carts", LIMIT);
-    sim.run_until("it is whole", 60 * SECOND, |_| late.state().is_whole);
+    sim.run_until("replica synchronises", 60 * SECOND, |_| late.state().is_whole);
     assert_eq!(late.len(), 501);
     assert_eq!(get(&late, "long"), Some(long));
     assert_eq!(get(&late, "key-7").as_deref(), Some("xxxxxxx"));
@@ -123,7 +129,7 @@ fn what_was_deleted_behind_a_split_stays_deleted_and_what_was_written_stays() {
     for held in &held {
         let found = ["both", "left", "stays", "right"].map(|key| get(held, key));
         let found = found.each_ref().map(Option::as_deref);
-        assert_eq!(found, [Some("c"), None, Some("old"), Some("new")], "the later write of both");
+        assert_eq!(found, [Some("c"), None, Some("old"), Some("new")], "last writer should win");
     }
 }
 
@@ -137,7 +143,7 @@ fn a_split_of_a_day_brings_back_nothing_and_loses_nothing() {
     set(&mut sim, peers[1], &held[1], "written", "new");
     sim.run_for(25 * 3_600 * SECOND);
     sim.mend();
-    sim.run_until("they have met again", 60 * SECOND, Sim::agree);
+    sim.run_until("membership converges again", 60 * SECOND, Sim::agree);
     sim.run_for(10 * SECOND);
     for held in &held {
         assert_eq!([get(held, "deleted"), get(held, "written")], [None, Some("new".to_owned())]);
@@ -152,7 +158,7 @@ fn values_survive_while_one_holder_does() {
     sim.crash(peers[0]);
     let next = sim.start("d");
     let late = sim.replicated(next, "carts", LIMIT);
-    sim.run_until("it is whole", 30 * SECOND, |_| late.state().is_whole);
+    sim.run_until("replica synchronises", 30 * SECOND, |_| late.state().is_whole);
     sim.crash(peers[1]);
     assert_eq!(get(&late, "ann").as_deref(), Some("apple"));
 }
@@ -164,12 +170,15 @@ fn values_expire_everywhere_whatever_the_calendars_say() {
     sim.run_for(SECOND);
     let joiner = sim.start("c");
     let late = sim.replicated(joiner, "carts", LIMIT);
-    sim.run_until("it is whole", 3 * SECOND, |_| late.state().is_whole);
+    sim.run_until("replica synchronises", 3 * SECOND, |_| late.state().is_whole);
     assert_eq!(late.get("ann").unwrap(), Some(vec![1]));
     sim.run_for(4 * SECOND);
     assert!(held.iter().chain([&late]).all(|held| held.get("ann").unwrap().is_none()));
     sim.run_for(20 * SECOND);
-    assert!(held.iter().chain([&late]).all(Replicated::is_empty), "their memory comes back");
+    assert!(
+        held.iter().chain([&late]).all(Replicated::is_empty),
+        "expired values should be removed"
+    );
 }
 
 #[test]
@@ -189,7 +198,7 @@ fn of_a_burst_that_finds_no_room_the_rest_is_refused() {
     let mut sim = Sim::new(1);
     let peer = sim.start("a");
     let held = sim.replicated(peer, "carts", 100_000);
-    sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
+    sim.run_until("replica synchronises", 30 * SECOND, |_| held.state().is_whole);
     let long = vec![0; 6_000];
     let keys: Vec<String> = (0..64).map(|key| format!("key-{key}")).collect();
     let mut writes: Vec<_> = keys.iter().map(|key| held.set(key, &long).into_future()).collect();
@@ -222,7 +231,7 @@ fn what_finds_no_room_is_refused() {
     let mut sim = Sim::new(1);
     let peer = sim.start("a");
     let held = sim.replicated(peer, "carts", 10_000);
-    sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
+    sim.run_until("replica synchronises", 30 * SECOND, |_| held.state().is_whole);
     let long = vec![0; 6_000];
     write(&mut sim, peer, held.set("a", &long)).unwrap();
     assert!(matches!(
@@ -233,9 +242,9 @@ fn what_finds_no_room_is_refused() {
     write(&mut sim, peer, held.set("b", &long)).unwrap();
 }
 
-/// Has a peer write down what it holds.
+/// Saves a snapshot of a replica and returns its number of entries.
 fn save(sim: &mut Sim, at: PeerAt, held: &Replicated<Vec<u8>>, path: &Path) -> u64 {
-    snapshot(sim, at, held).write_to(path).expect("there is room")
+    snapshot(sim, at, held).write_to(path).expect("snapshot is written")
 }
 
 fn snapshot(sim: &mut Sim, at: PeerAt, held: &Replicated<Vec<u8>>) -> Snapshot {
@@ -243,12 +252,12 @@ fn snapshot(sim: &mut Sim, at: PeerAt, held: &Replicated<Vec<u8>>) -> Snapshot {
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..1_000 {
         if let Poll::Ready(snapshot) = snapshot.as_mut().poll(&mut context) {
-            return snapshot.expect("the loop runs");
+            return snapshot.expect("event loop is running");
         }
         sim.wake(at);
         sim.run_for(Duration::from_millis(1));
     }
-    panic!("it is not told what it has seen");
+    panic!("snapshot did not complete within 1 s of virtual time");
 }
 
 #[test]
@@ -271,7 +280,9 @@ fn after_an_end_of_all_holders_snapshots_bring_back_what_was_not_deleted_since()
         let path = dir.path().join(["a", "b"][at]);
         sim.replicated_from(peers[at], "carts", LIMIT, &path).unwrap()
     });
-    sim.run_until("both are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
+    sim.run_until("both replicas synchronise", 30 * SECOND, |_| {
+        held.iter().all(|one| one.state().is_whole)
+    });
     sim.run_for(30 * SECOND);
     for held in &held {
         let found = ["old", "gone", "both", "new"].map(|key| get(held, key));
@@ -298,7 +309,7 @@ fn a_snapshot_that_was_damaged_or_cut_is_refused() {
     for cut in 0..whole.len() {
         assert!(
             matches!(opens(&whole[..cut]), Err(ReplicatedError::Snapshot { .. })),
-            "cut at {cut}"
+            "truncated at {cut}"
         );
     }
     for at in 0..whole.len() {
@@ -306,7 +317,7 @@ fn a_snapshot_that_was_damaged_or_cut_is_refused() {
         damaged[at] ^= 0x40;
         assert!(
             matches!(opens(&damaged), Err(ReplicatedError::Snapshot { .. })),
-            "damaged at {at}"
+            "corrupted at {at}"
         );
     }
 }
@@ -356,7 +367,7 @@ fn snapshots_that_are_written_at_the_same_time_leave_a_whole_one() {
     assert_eq!(sim.replicated_from(other, "carts", LIMIT, &path).unwrap().len(), 500);
 }
 
-/// A process in the place of one that has ended.
+/// Starts a process on the host of one that has exited.
 fn start_anew(sim: &mut Sim, name: &str, host: usize) -> PeerAt {
     sim.start_with(StartOptions { host: Some(host), ..StartOptions::new(name) })
 }
@@ -373,11 +384,11 @@ fn what_a_holder_that_comes_late_has_in_its_snapshot_is_soon_everywhere() {
     let held = others.map(|at| sim.replicated(at, "carts", LIMIT));
     let late = start_anew(&mut sim, "late", 2);
     let all_whole = |held: &[Replicated<Vec<u8>>]| held.iter().all(|one| one.state().is_whole);
-    sim.run_until("both are whole", 30 * SECOND, |_| all_whole(&held));
-    // They compare with each other first when it is time for that.
+    sim.run_until("both replicas synchronise", 30 * SECOND, |_| all_whole(&held));
+    // Let the two finish their first scheduled anti-entropy round.
     sim.run_for(15 * SECOND);
     let restored = sim.replicated_from(late, "carts", LIMIT, &path).unwrap();
-    sim.run_until("it is whole", 9 * SECOND, |_| restored.state().is_whole);
+    sim.run_until("replica synchronises", 9 * SECOND, |_| restored.state().is_whole);
     sim.run_for(SECOND / 2);
     assert_eq!(held.each_ref().map(|held| get(held, "ann").is_some()), [true; 2]);
 }
@@ -387,13 +398,13 @@ fn what_the_last_holder_had_does_not_come_back_out_of_the_logs_of_others() {
     let mut sim = Sim::new(1);
     let peers = ["holds", "watches"].map(|name| sim.start(name));
     let held = sim.replicated(peers[0], "carts", LIMIT);
-    sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
+    sim.run_until("replica synchronises", 30 * SECOND, |_| held.state().is_whole);
     set(&mut sim, peers[0], &held, "ann", "1");
     sim.run_for(SECOND);
     sim.crash(peers[0]);
     let anew = start_anew(&mut sim, "holds", 0);
     let held = sim.replicated(anew, "carts", LIMIT);
-    sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
+    sim.run_until("replica synchronises", 30 * SECOND, |_| held.state().is_whole);
     sim.run_for(5 * SECOND);
     assert_eq!(get(&held, "ann"), None);
 }
@@ -415,27 +426,29 @@ fn an_older_write_that_comes_after_what_replaced_it_goes_when_that_comes_again()
         let now = other.time_at(at);
         let peer = &mut other.processes[at.0].peer;
         peer.holder.applied(&peer.node, std::slice::from_ref(arrival), now);
-        other.run_for(80 * SECOND); // it is no longer kept in mind what is gone
+        other.run_for(80 * SECOND); // the tombstone expires
     };
     apply(&delete);
     apply(&set);
-    assert_eq!(held.len(), 1, "nothing tells that it is over");
+    assert_eq!(held.len(), 1, "write should apply without a tombstone");
     apply(&delete);
     assert!(held.is_empty());
 }
 
 #[expect(clippy::unwrap_used, reason = "a test")]
-/// A namespace of lists that are folded, at each of these peers.
+/// Opens a namespace of lists, merged by appending, at each of `peers`.
 pub(super) fn lists<const N: usize>(sim: &mut Sim, peers: [PeerAt; N]) -> [Replicated<Vec<u8>>; N] {
     let append = |old: Vec<u8>, new: Vec<u8>| [old, new].concat();
     let open = |builder: ReplicatedBuilder<_>| builder.fold("append", append).begin().unwrap();
     let held = peers.map(|at| sim.hold(at, "lists", Raw, open));
-    sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
+    sim.run_until("all replicas synchronise", 30 * SECOND, |_| {
+        held.iter().all(|one| one.state().is_whole)
+    });
     held
 }
 
 #[expect(clippy::unwrap_used, reason = "a test")]
-/// The bytes of a list, in order.
+/// Returns the bytes of a list, sorted.
 pub(super) fn sorted(held: &Replicated<Vec<u8>>, key: &str) -> Vec<u8> {
     let mut list = held.get(key).unwrap().unwrap_or_default();
     list.sort_unstable();
@@ -457,8 +470,12 @@ fn what_several_add_to_a_value_at_the_same_time_all_counts_once() {
     sim.links_mut().loss = 0.0;
     sim.run_for(5 * SECOND);
     assert!(held.iter().all(|held| sorted(held, "all") == (0..15).collect::<Vec<_>>()));
-    assert_eq!(held[0].get("all").unwrap(), held[2].get("all").unwrap(), "in one order");
-    assert_eq!(held[0].len(), 3, "each has a share");
+    assert_eq!(
+        held[0].get("all").unwrap(),
+        held[2].get("all").unwrap(),
+        "replicas should merge in the same order"
+    );
+    assert_eq!(held[0].len(), 3, "each writer should have one contribution");
     write(&mut sim, peers[0], held[0].reset("all", &vec![77])).unwrap();
     write(&mut sim, peers[0], held[0].set("all", &vec![78]).ttl(3 * SECOND)).unwrap();
     sim.run_for(SECOND);
@@ -497,7 +514,11 @@ fn a_peer_that_is_restarted_goes_on_with_its_share() {
     let again = start_anew(&mut sim, "a", 0);
     let [again_held] = lists(&mut sim, [again]);
     write(&mut sim, again, again_held.set("all", &vec![3])).unwrap();
-    assert_eq!(again_held.len(), 3, "what the one before has written may not all be here");
+    assert_eq!(
+        again_held.len(),
+        3,
+        "should not merge with a possibly incomplete earlier contribution"
+    );
     sim.run_for(60 * SECOND);
     write(&mut sim, again, again_held.set("all", &vec![4])).unwrap();
     sim.run_for(SECOND);
@@ -511,7 +532,9 @@ fn of_a_map_only_what_was_seen_is_removed() {
     let peers = ["a", "b"].map(|name| sim.start(name));
     let open = |builder: ReplicatedBuilder<Vec<u8>>| builder.begin_maps().unwrap();
     let maps = peers.map(|at| sim.hold(at, "maps", Raw, open));
-    sim.run_until("all are whole", 30 * SECOND, |_| maps.iter().all(|one| one.state().is_whole));
+    sim.run_until("all replicas synchronise", 30 * SECOND, |_| {
+        maps.iter().all(|one| one.state().is_whole)
+    });
     for field in ["x", "y", "z"] {
         write(&mut sim, peers[0], maps[0].set("ann", field, &vec![1])).unwrap();
     }
@@ -564,12 +587,12 @@ fn values_of_a_mebibyte_arrive_whatever_is_lost() {
     sim.run_for(Duration::from_millis(1));
     set(&mut sim, peers[0], &held[0], "short", "1");
     finish(&mut sim, peers[0], writes).unwrap();
-    sim.run_until("all have it", 30 * SECOND, |_| {
+    sim.run_until("all replicas have the value", 30 * SECOND, |_| {
         held.iter().all(|held| get(held, "long").as_ref() == Some(&long))
     });
     let joiner = sim.start("d");
     let late = sim.replicated(joiner, "carts", LIMIT);
-    sim.run_until("it is whole", 60 * SECOND, |_| late.state().is_whole);
+    sim.run_until("replica synchronises", 60 * SECOND, |_| late.state().is_whole);
     assert!(get(&late, "long").as_ref() == Some(&long));
     let too_long = write(&mut sim, peers[0], held[0].set("long!", &long.into_bytes()));
     assert!(matches!(too_long, Err(ReplicatedError::TooLong { .. })), "{too_long:?}");
@@ -594,7 +617,11 @@ fn what_others_have_is_told_by_them_and_no_others_count() {
     let alone = held[0].set("x", &vec![2]).acked(1).timeout(SECOND / 2);
     let alone = write(&mut sim, peers[0], alone);
     assert!(matches!(alone, Err(ReplicatedError::Uncopied { wanted: 1, holders: 0 })), "{alone:?}");
-    assert_eq!(held[0].get("x").unwrap(), Some(vec![2]), "nothing is undone");
+    assert_eq!(
+        held[0].get("x").unwrap(),
+        Some(vec![2]),
+        "unacknowledged write should not be rolled back"
+    );
 }
 
 #[test]
@@ -604,25 +631,27 @@ fn values_shorten_the_time_for_which_nothing_else_can_be_repaired() {
     let peers = ["a", "b", "c"].map(|name| sim.start_with(options(name)));
     let held = peers.map(|at| sim.replicated(at, "carts", LIMIT));
     let [writer, _, users] = peers.map(|at| sim.cache::<u32>(at, "users"));
-    sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
+    sim.run_until("all replicas synchronise", 30 * SECOND, |_| {
+        held.iter().all(|one| one.state().is_whole)
+    });
     users.reserve("ann").fill(1);
     sim.split(&[0, 1], &[2], true);
     writer.invalidate("ann").try_now().unwrap();
     sim.wake(peers[0]);
-    // Nothing that could be compressed.
+    // Incompressible data.
     let value: Vec<u8> = (0..5_000).flat_map(|number| mix(number).to_le_bytes()).collect();
     for number in 0..100 {
         write(&mut sim, peers[0], held[0].set(format!("key-{number}"), &value)).unwrap();
     }
     sim.watch();
     sim.mend();
-    sim.run_until("it has all", 5 * SECOND, |_| held[2].len() == 100);
+    sim.run_until("replica has all values", 5 * SECOND, |_| held[2].len() == 100);
     sim.run_for(SECOND);
     assert!(held[2].get("key-1").unwrap() == Some(value));
     assert_eq!(users.get("ann"), None);
     let mut notes = Vec::new();
     sim.take_notes(&mut notes);
-    assert!(!notes.iter().any(|note| matches!(note, Note::Flushed(..))), "nothing was given up");
+    assert!(!notes.iter().any(|note| matches!(note, Note::Flushed(..))), "no peer should flush");
 }
 
 #[test]
@@ -631,7 +660,9 @@ fn what_a_key_was_before_is_known_as_far_as_there_is_room() {
     let peers = ["a", "b"].map(|name| sim.start(name));
     let open = |builder: ReplicatedBuilder<Vec<u8>>| builder.history(3, 100_000).begin().unwrap();
     let held = peers.map(|at| sim.hold(at, "past", Raw, open));
-    sim.run_until("all are whole", 30 * SECOND, |_| held.iter().all(|one| one.state().is_whole));
+    sim.run_until("all replicas synchronise", 30 * SECOND, |_| {
+        held.iter().all(|one| one.state().is_whole)
+    });
     let mut when = Vec::new();
     for number in 0..5 {
         write(&mut sim, peers[0], held[0].set("x", &vec![number])).unwrap();
@@ -647,7 +678,7 @@ fn what_a_key_was_before_is_known_as_far_as_there_is_room() {
         assert_eq!(past[1].written_at, when[4]);
         assert_eq!(held.at("x", when[4] + SECOND / 2).unwrap(), Some(vec![4]));
         assert_eq!(held.at("x", when[3]).unwrap(), Some(vec![3]));
-        assert_eq!(held.at("x", when[4] + 10 * SECOND).unwrap(), None, "it was deleted");
+        assert_eq!(held.at("x", when[4] + 10 * SECOND).unwrap(), None, "key was deleted by then");
         assert!(matches!(held.at("x", when[1]), Err(ReplicatedError::Forgotten)));
         assert!((100..1_000).contains(&held.state().history_bytes), "{:?}", held.state());
     }
@@ -659,10 +690,17 @@ fn what_a_key_was_before_is_known_as_far_as_there_is_room() {
     assert_eq!(held[0].history("key-199").unwrap().len(), 1);
     let late = sim.start("c");
     let late = sim.hold(late, "past", Raw, open);
-    sim.run_until("it is whole", 30 * SECOND, |_| late.state().is_whole);
-    assert!(matches!(late.at("x", when[4]), Err(ReplicatedError::Forgotten)), "it was not there");
+    sim.run_until("replica synchronises", 30 * SECOND, |_| late.state().is_whole);
+    assert!(
+        matches!(late.at("x", when[4]), Err(ReplicatedError::Forgotten)),
+        "joiner should have no earlier history"
+    );
     let first = held[0].at("key-0", SystemTime::UNIX_EPOCH + u32::MAX * SECOND);
-    assert_eq!(first.unwrap().map(|value| value.len()), Some(1_000), "it is that still");
+    assert_eq!(
+        first.unwrap().map(|value| value.len()),
+        Some(1_000),
+        "current value needs no history"
+    );
 }
 
 #[test]
@@ -690,7 +728,9 @@ fn long_values_that_are_written_at_the_same_time_all_arrive() {
     let both = futures_util::future::join(of(0), of(1));
     let both = finish_all(&mut sim, [peers[0], peers[1]], both);
     both.0.and(both.1).unwrap();
-    sim.run_until("all have all", 30 * SECOND, |_| held.iter().all(|one| one.len() == 2 * WRITES));
+    sim.run_until("all replicas have all values", 30 * SECOND, |_| {
+        held.iter().all(|one| one.len() == 2 * WRITES)
+    });
 }
 
 #[test]
@@ -716,7 +756,7 @@ fn a_counter_ends_when_it_was_to_end_however_often_it_counts() {
     let mut sim = Sim::new(1);
     let peers = ["a", "b"].map(|name| sim.start(name));
     let held = lists(&mut sim, peers);
-    // What is left of the time goes to and fro, and is under way each time.
+    // The remaining time to live travels back and forth, with latency on every hop.
     sim.links_mut().delay = SECOND / 25;
     write(&mut sim, peers[0], held[0].set("all", &vec![1]).ttl(3 * SECOND)).unwrap();
     sim.run_for(SECOND / 20);
@@ -742,7 +782,7 @@ fn what_is_restored_in_parts_counts_once() {
         let snapshot = finish(&mut sim, peers[at], held[at].snapshot()).unwrap();
         snapshot.write_to(dir.path().join(["a", "b"][at])).unwrap();
     }
-    // Nobody is left who knows how far the old streams went.
+    // No survivor knows the heads of the old streams.
     peers.into_iter().for_each(|at| sim.crash(at));
     start_anew(&mut sim, "c", 2);
     sim.run_for(SECOND);
@@ -754,12 +794,12 @@ fn what_is_restored_in_parts_counts_once() {
             builder.fold("append", append).restore(path).begin().unwrap()
         };
         let held = sim.hold(peer, "lists", Raw, open);
-        sim.run_until("it is whole", 30 * SECOND, |_| held.state().is_whole);
+        sim.run_until("replica synchronises", 30 * SECOND, |_| held.state().is_whole);
         sim.run_for(30 * SECOND);
         write(&mut sim, peer, held.set("all", &vec![3 + at as u8])).unwrap();
         held
     };
-    // The first one knows nothing of what it wrote after its snapshot.
+    // The first peer's snapshot lacks its own later write.
     let held = [0, 1].map(&mut restore);
     sim.run_for(30 * SECOND);
     assert_eq!(held.each_ref().map(|held| sorted(held, "all")), [[1, 2, 3, 4]; 2]);
@@ -791,11 +831,11 @@ fn an_update_takes_the_place_of_more_shares_than_one_record_can_name() {
     let [_kept] = lists(&mut sim, [peers[1]]);
     let users = sim.cache::<u32>(peers[0], "users");
     for _ in 0..SHARES {
-        // Each opening is a writer of its own.
+        // Each reopening acts as a separate writer.
         let [held] = lists(&mut sim, [peers[0]]);
         write(&mut sim, peers[0], held.set("all", &vec![1])).unwrap();
         drop(held);
-        // So their records are not in a row.
+        // Keep the writes' sequence numbers from being consecutive.
         users.invalidate("ann").try_now().unwrap();
         sim.run_for(Duration::from_millis(2));
     }

@@ -1,4 +1,4 @@
-//! Hazards that were met once, or are known from others, each played to its end by a script.
+//! Scripted scenarios for failure modes that were found in Weft or are known from other systems.
 
 use std::collections::BTreeSet;
 use std::task::{Context, Poll, Waker};
@@ -15,7 +15,7 @@ use crate::sim::{Note, PeerAt, Sim, StartOptions};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Peers with these names, which have met.
+/// Returns a converged mesh of peers with the given names.
 fn mesh<const N: usize>(seed: u64, names: [&str; N]) -> (Sim, [PeerAt; N]) {
     mesh_with(seed, names, |_| {})
 }
@@ -31,7 +31,7 @@ fn mesh_with<const N: usize>(
         set(&mut options);
         sim.start_with(options)
     });
-    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     (sim, peers)
 }
 
@@ -60,7 +60,7 @@ fn an_answer_for_an_earlier_process_is_not_taken_by_the_next_one() {
     let (earlier, _) = ask(&mut sim, b);
     sim.crash(b);
     let b = sim.start_with(StartOptions { host: Some(1), ..StartOptions::new("b") });
-    sim.run_until("they have met again", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges again", 10 * SECOND, Sim::agree);
     let (next, answered) = ask(&mut sim, b);
     for (question, answer) in [(earlier, "Ann"), (next, "Bob")] {
         question.answer(answer.into());
@@ -85,13 +85,13 @@ fn a_peer_whose_calendar_is_an_hour_behind_still_hears_of_the_dead() {
         users[1].invalidate(format!("b-{n}")).try_now().unwrap();
         sim.run_for(Duration::from_millis(5));
     }
-    assert!(sim.node(c).stats().stamps_ahead >= 100, "to c they are all far ahead");
+    assert!(sim.node(c).stats().stamps_ahead >= 100, "timestamps should be far ahead for c");
     sim.cut(0, 2, true);
     users[0].invalidate("ann").try_now().unwrap();
     sim.run_for(Duration::from_millis(1));
-    assert_eq!(users[2].get("ann"), Some(1), "only b has heard");
+    assert_eq!(users[2].get("ann"), Some(1), "only b should have the record");
     sim.crash(a);
-    sim.run_until("b has told", 3 * SECOND, |_| users[2].get("ann").is_none());
+    sim.run_until("c repairs from b", 3 * SECOND, |_| users[2].get("ann").is_none());
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn two_lives_whose_calendars_fell_back_never_share_a_stream() {
     let (mut sim, [a, b, x]) = mesh(2, ["a", "b", "x"]);
     let first = sim.node(x).origin();
     sim.crash(x);
-    sim.run_until("x is missed", 10 * SECOND, Sim::agree);
+    sim.run_until("crash of x is detected", 10 * SECOND, Sim::agree);
     let mut lives = BTreeSet::from([first]);
-    // Each life meets another one of those who know of the first, and of no later one.
+    // Each restart contacts a different peer, which knows the first generation but no later one.
     for (meets, hides) in [(0, 1), (1, 0)] {
         sim.split(&[meets], &[hides], true);
         sim.run_for(10 * SECOND);
@@ -111,7 +111,7 @@ fn two_lives_whose_calendars_fell_back_never_share_a_stream() {
         let x = sim.start_with(options);
         sim.cut(hides, sim.host(x), true);
         sim.cut(sim.host(x), hides, true);
-        sim.run_until("x has a life above the first", 10 * SECOND, |sim| {
+        sim.run_until("x has a higher generation than its first", 10 * SECOND, |sim| {
             sim.node(x).origin().boot > first.boot && sim.node(x).live_members() == 1
         });
         assert!(lives.insert(sim.node(x).origin()), "{:?} was used before", sim.node(x).origin());
@@ -120,7 +120,7 @@ fn two_lives_whose_calendars_fell_back_never_share_a_stream() {
         sim.crash(x);
     }
     sim.mend();
-    sim.run_until("a and b are together", 40 * SECOND, Sim::agree);
+    sim.run_until("partition heals", 40 * SECOND, Sim::agree);
     sim.run_for(3 * SECOND);
     for &life in lives.range(Origin { boot: first.boot, ..first }..).skip(1) {
         assert_eq!((applied(&sim, a, life), applied(&sim, b, life)), (1, 1), "{life}");
@@ -134,9 +134,9 @@ fn a_load_that_another_peers_invalidation_overtakes_is_not_stored() {
     let load = users[1].reserve("ann");
     users[0].invalidate("ann").try_now().unwrap();
     sim.run_for(Duration::from_millis(5));
-    assert!(!load.fill(1), "what it read is older than the invalidation");
+    assert!(!load.fill(1), "load predates the invalidation");
     assert_eq!(users[1].get("ann"), None);
-    assert!(users[1].reserve("ann").fill(2), "one that begins now may");
+    assert!(users[1].reserve("ann").fill(2), "later load should be stored");
 }
 
 #[test]
@@ -151,12 +151,12 @@ fn a_joiner_knows_no_lease_that_was_over_before_it_came() {
     sim.run_for(SECOND);
     let c = sim.start_with(StartOptions::new("c"));
     let joiner = sim.cache::<u32>(c, "users");
-    sim.run_until("it has joined", 10 * SECOND, |sim| sim.agree() && sim.node(c).joined());
+    sim.run_until("c joins", 10 * SECOND, |sim| sim.agree() && sim.node(c).joined());
     sim.run_for(3 * SECOND);
-    assert_eq!(applied(&sim, c, sim.node(b).origin()), 1, "it has pulled what there was");
+    assert_eq!(applied(&sim, c, sim.node(b).origin()), 1, "joiner should pull the old records");
     let hangs =
         |lease| joiner.reserve("ann").fill_with_options(1, &EntryOptions::new().lease(lease));
-    assert_eq!(["over", "revoked", "alive"].map(hangs), [false; 3], "it can't know");
+    assert_eq!(["over", "revoked", "alive"].map(hangs), [false; 3], "old leases should be unknown");
     one.lease("alive").keep_alive().try_now().unwrap();
     sim.run_for(SECOND);
     assert!(hangs("alive"));
@@ -190,10 +190,10 @@ fn what_both_sides_of_a_split_wrote_is_dropped_on_the_other_side_after_it() {
     assert_eq!((users[1].get("ann"), users[1].get("bob")), (None, Some(1)));
     assert_eq!((users[3].get("ann"), users[3].get("bob")), (Some(1), None));
     sim.mend();
-    sim.run_until("all know all", 3 * SECOND, |_| {
+    sim.run_until("all peers apply both invalidations", 3 * SECOND, |_| {
         users.iter().all(|users| users.get("ann").is_none() && users.get("bob").is_none())
     });
-    sim.run_until("they are together", 3 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 3 * SECOND, Sim::agree);
 }
 
 #[test]
@@ -203,14 +203,14 @@ fn a_strict_reader_behind_a_split_misses_what_may_be_too_old() {
     let users = sim.cache_builder::<u32>(c, "users").max_staleness(most).build().unwrap();
     assert!(users.reserve("ann").fill(1));
     sim.run_for(10 * SECOND);
-    assert_eq!(users.get("ann"), Some(1), "nothing newer was issued, and c knows it");
+    assert_eq!(users.get("ann"), Some(1), "entry should be fresh while the horizon advances");
     sim.split(&[0, 1], &[2], true);
     sim.run_for(most + SECOND);
     assert_eq!(users.get("ann"), None);
     sim.run_for(60 * SECOND);
-    assert_eq!(users.get("ann"), None, "also when the others count as dead");
+    assert_eq!(users.get("ann"), None, "should still miss after the others are declared down");
     sim.mend();
-    sim.run_until("it is fresh again", 10 * SECOND, |_| users.get("ann") == Some(1));
+    sim.run_until("entry is fresh again", 10 * SECOND, |_| users.get("ann") == Some(1));
 }
 
 #[test]
@@ -224,9 +224,9 @@ fn the_bound_holds_in_true_time_where_the_readers_clock_is_slewed() {
     sim.split(&[0, 1], &[2], true);
     sim.cache::<u32>(a, "users").invalidate("ann").try_now().unwrap();
     sim.run_for(most / 2);
-    assert_eq!(users.get("ann"), Some(1), "the bound allows it");
+    assert_eq!(users.get("ann"), Some(1), "entry is within the bound");
     sim.run_for(most / 2);
-    assert_eq!(users.get("ann"), None, "c's clock has counted nine seconds");
+    assert_eq!(users.get("ann"), None, "bound has passed, though c has counted only nine seconds");
 }
 
 #[test]
@@ -243,11 +243,11 @@ fn records_of_a_new_life_are_not_taken_for_those_of_the_old_one() {
     let mut options = StartOptions::new("a");
     options.host = Some(host);
     let again = sim.start_with(options);
-    sim.run_until("it is back", 10 * SECOND, |sim| sim.agree());
+    sim.run_until("a rejoins", 10 * SECOND, |sim| sim.agree());
     assert!(users[1].reserve("ann").fill(1));
     sim.cache::<u32>(again, "users").invalidate("ann").try_now().unwrap();
     sim.run_for(Duration::from_millis(5));
-    assert_eq!(users[1].get("ann"), None, "its first record is news");
+    assert_eq!(users[1].get("ann"), None, "first record of the new generation should apply");
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn misses_and_fills_send_nothing() {
         sim.run_for(Duration::from_millis(u64::from(1_000 - fills)));
         sim.totals().trace
     };
-    assert_eq!(sent(1_000), sent(0), "not one packet, nor a byte of one");
+    assert_eq!(sent(1_000), sent(0), "traffic should be identical");
 }
 
 #[test]
@@ -280,11 +280,11 @@ fn who_is_heard_but_hears_nothing_finds_all_it_missed_when_it_can() {
         users[0].invalidate(format!("{n}")).try_now().unwrap();
         sim.run_for(Duration::from_millis(100));
     }
-    assert_eq!(users[1].len(), 100, "it was thrown out, and knows nothing");
+    assert_eq!(users[1].len(), 100, "c should have received no invalidation");
     sim.mend();
     let gone = |_: &Sim| (0..100).all(|n| users[1].get(format!("{n}")).is_none());
-    sim.run_until("all are gone", 3 * SECOND, gone);
-    assert_eq!(sim.node(c).stats().flushes.iter().sum::<u64>(), 0, "the logs had it all");
+    sim.run_until("all entries are invalidated", 3 * SECOND, gone);
+    assert_eq!(sim.node(c).stats().flushes.iter().sum::<u64>(), 0, "repair should need no flush");
 }
 
 #[test]
@@ -299,11 +299,11 @@ fn who_is_left_with_a_joiner_does_not_wait_for_what_that_one_has_skipped() {
     sim.run_for(10 * SECOND);
     let (joiner, origin) = (sim.start("c"), sim.node(a).origin());
     let is_past = |sim: &Sim| sim.node(joiner).held_of(origin).0 > JOIN_PULL_RECORDS_MAX;
-    sim.run_until("it has joined", 10 * SECOND, is_past);
+    sim.run_until("c joins", 10 * SECOND, is_past);
     sim.crash(a);
     assert_eq!(users[1].get("0"), Some(0));
     sim.mend();
-    sim.run_until("the old value is gone", 25 * SECOND, |_| users[1].get("0").is_none());
+    sim.run_until("old value is invalidated", 25 * SECOND, |_| users[1].get("0").is_none());
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn one_stopped_peer_holds_up_no_writer_for_more_than_a_second() {
     let users = [a, b].map(|at| sim.cache::<u32>(at, "users"));
     sim.pause(c, true);
     for n in 0..20_000_u32 {
-        users[0].invalidate(n.to_le_bytes()).try_now().expect("there is room, or soon");
+        users[0].invalidate(n.to_le_bytes()).try_now().expect("queue has capacity");
         if n % 100 == 0 {
             sim.run_for(Duration::from_millis(10));
         }
@@ -320,7 +320,7 @@ fn one_stopped_peer_holds_up_no_writer_for_more_than_a_second() {
     sim.run_for(SECOND);
     assert_eq!(applied(&sim, b, sim.node(a).origin()), 20_000);
     sim.pause(c, false);
-    sim.run_until("c has them too", 5 * SECOND, |sim| {
+    sim.run_until("c catches up", 5 * SECOND, |sim| {
         applied(sim, c, sim.node(a).origin()) == 20_000
     });
 }
@@ -332,7 +332,7 @@ fn of_two_writers_the_older_value_stays_nowhere() {
     for heard_before_its_end in [true, false] {
         let [one, two] =
             [0, 1].map(|peer: usize| users[peer].begin_write("ann").try_now().unwrap());
-        // The source takes 1 from a, and then 2 from b; b is the first to end.
+        // The source commits 1 from a, then 2 from b, but b completes its write first.
         assert_eq!(two.insert(2), Written::Stored);
         if heard_before_its_end {
             sim.run_for(SECOND);
@@ -361,7 +361,7 @@ fn the_only_other_peer_holds_up_a_writer_once_each_time_it_stops() {
         }
         assert!((500..1_100).contains(&waited), "{waited} ms");
         sim.pause(b, false);
-        sim.run_until("b is back, and has it all", 30 * SECOND, |sim| {
+        sim.run_until("b rejoins and catches up", 30 * SECOND, |sim| {
             sim.agree()
                 && applied(sim, b, sim.node(a).origin()) == sim.node(a).stats().records_issued
         });
@@ -375,10 +375,10 @@ fn who_leaves_before_anybody_has_its_last_record_is_told_so() {
     sim.cut(0, 1, true);
     sim.cache::<u32>(a, "users").invalidate("ann").try_now().unwrap();
     sim.start("c");
-    sim.run_until("c has come", 5 * SECOND, |sim| sim.node(a).live_members() == 2);
+    sim.run_until("c joins", 5 * SECOND, |sim| sim.node(a).live_members() == 2);
     sim.cut(0, 2, true);
     sim.leave(a);
-    sim.run_until("a has left", 3 * SECOND, |sim| !sim.is_alive(a));
+    sim.run_until("a leaves", 3 * SECOND, |sim| !sim.is_alive(a));
     let mut notes = Vec::new();
     sim.take_notes(&mut notes);
     let said = notes.iter().find_map(|note| match note {
@@ -388,7 +388,7 @@ fn who_leaves_before_anybody_has_its_last_record_is_told_so() {
     assert_eq!(said, Some(false));
 }
 
-/// The answer to a call, which is asked for after each step.
+/// Steps the simulation until `call` completes, polling it after each step.
 fn asked<T>(sim: &mut Sim, call: impl IntoFuture<Output = T>) -> T {
     let mut call = std::pin::pin!(call.into_future());
     let mut context = Context::from_waker(Waker::noop());
@@ -397,7 +397,7 @@ fn asked<T>(sim: &mut Sim, call: impl IntoFuture<Output = T>) -> T {
         if let Poll::Ready(answer) = call.as_mut().poll(&mut context) {
             return answer;
         }
-        assert!(sim.now() < end, "no answer");
+        assert!(sim.now() < end, "call timed out");
         sim.step();
     }
 }
@@ -415,16 +415,16 @@ fn whoever_waits_for_acknowledgements_does_not_wait_for_the_next_confirmation_th
         sim.wake(a);
         let acks = asked(&mut sim, call).unwrap();
         assert_eq!(acks.by.len(), 2);
-        // Nor until the publisher asks by itself.
+        // They must not wait for the publisher's first beacon either.
         assert!(sim.now() - began < BEACON_DELAYS[0], "{:?}", sim.now() - began);
     }
     sim.start("d");
-    sim.run_until("d has come", 5 * SECOND, Sim::agree);
-    // One of them was away, and is back: what it has, it confirms anew.
+    sim.run_until("d joins", 5 * SECOND, Sim::agree);
+    // A peer that was declared down and rejoins confirms its position again.
     sim.pause(b, true);
-    sim.run_until("b counts as gone", 10 * SECOND, |sim| sim.node(a).live_members() == 2);
+    sim.run_until("b is declared down", 10 * SECOND, |sim| sim.node(a).live_members() == 2);
     sim.pause(b, false);
-    sim.run_until("b is back", 10 * SECOND, Sim::agree);
+    sim.run_until("b rejoins", 10 * SECOND, Sim::agree);
     let acks = sim.acked(a, 3);
     let acks = asked(&mut sim, acks).unwrap();
     assert_eq!((acks.seq, acks.by.len()), (10, 3));
@@ -433,7 +433,7 @@ fn whoever_waits_for_acknowledgements_does_not_wait_for_the_next_confirmation_th
     sim.wake(a);
     let acks = sim.acked(a, 3).timeout(SECOND);
     let Err(AckError::Unconfirmed { acks, missing }) = asked(&mut sim, acks) else {
-        panic!("b is stopped");
+        panic!("paused peer should not acknowledge");
     };
     assert_eq!((acks.by.len(), &*missing[0].peer), (2, "b"));
 }
@@ -458,17 +458,17 @@ fn who_is_replaced_while_cut_off_passes_for_dead_and_loses_nothing() {
     sim.split(&[0, 1], &[2], true);
     written.invalidate("ann").try_now().unwrap();
     sim.run_for(10 * SECOND);
-    assert!(!is_fresh(&sim, reader), "it is waited for while its name is its own");
+    assert!(!is_fresh(&sim, reader), "horizon should wait while c owns its name");
 
     sim.start("c");
     sim.split(&[3], &[2], true);
-    sim.run_until("a takes it for a restart", 10 * SECOND, |sim| is_fresh(sim, reader));
+    sim.run_until("a assumes that c restarted", 10 * SECOND, |sim| is_fresh(sim, reader));
     assert_eq!(read.get("ann"), Some(1));
-    assert!(!is_fresh(&sim, old), "its own readers are not misled");
+    assert!(!is_fresh(&sim, old), "horizon of the old process should be stale");
 
     sim.mend();
-    sim.run_until("its write has arrived", 40 * SECOND, |_| read.get("ann").is_none());
-    sim.run_until("all have a bound again", 40 * SECOND, |sim| {
+    sim.run_until("write of the old process arrives", 40 * SECOND, |_| read.get("ann").is_none());
+    sim.run_until("all horizons are fresh again", 40 * SECOND, |sim| {
         sim.agree() && sim.live().all(|at| is_fresh(sim, at))
     });
 }

@@ -1,4 +1,4 @@
-//! What watchers read from a peer's log, each case played to its end by a script.
+//! Scripted scenarios for watchers that catch up from a peer's log.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::watch::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// An application that reads from a peer.
+/// A watcher that reads only from the log.
 struct Reader {
     order: Order,
     unpacker: Unpacker,
-    /// Of its peer.
+    /// The flushes of the watched peer.
     flushes: Flushes,
     pages: usize,
 }
@@ -30,7 +30,7 @@ impl Reader {
         Self { order, unpacker: Unpacker::new(hasher), flushes, pages: 0 }
     }
 
-    /// The next event, if its peer has one.
+    /// Returns the next event, if the peer has one.
     fn next(&mut self, sim: &Sim, at: PeerAt) -> Option<WatchEvent> {
         loop {
             if let Some(event) = self.order.next() {
@@ -44,7 +44,7 @@ impl Reader {
     }
 }
 
-/// Bytes that no compression shortens.
+/// Returns incompressible bytes.
 fn noise(len: usize) -> Vec<u8> {
     let mut state = 1_u32;
     let step = |_| {
@@ -58,31 +58,33 @@ fn noise(len: usize) -> Vec<u8> {
 fn who_comes_back_hears_of_a_peer_that_came_and_went_meanwhile() {
     let mut sim = Sim::new(1);
     let (a, b) = (sim.start("a"), sim.start("b"));
-    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     let mut reader = Reader::new(&sim, a, WatchFilter::all());
     assert_eq!(reader.next(&sim, a), None);
     let cursor = reader.order.cursor().unwrap().clone();
 
     let c = sim.start("c");
-    sim.run_until("it is there", 10 * SECOND, Sim::agree);
+    sim.run_until("c joins", 10 * SECOND, Sim::agree);
     for _ in 0..3 {
         sim.publish(c, "news", "key", "gone soon").try_now().unwrap();
     }
     sim.run_for(SECOND);
     let origin = sim.node(c).origin();
     sim.leave(c);
-    sim.run_until("its stream is forgotten", 60 * SECOND, |sim| {
+    sim.run_until("stream of c is forgotten", 60 * SECOND, |sim| {
         sim.node(b).forgotten_streams().any(|(forgotten, ..)| forgotten == origin)
     });
 
     let mut reader = Reader::new(&sim, b, WatchFilter::all().after(cursor));
     for _ in 0..3 {
-        // The logs have it still.
-        let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else { panic!("not told") };
+        // The records are still in the log.
+        let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else {
+            panic!("expected an applied event")
+        };
         assert_eq!(news.peer, origin.peer.0);
     }
     assert_eq!(reader.next(&sim, b), None);
-    // Long after, a cursor that was taken while a page was told says the same as one from its end.
+    // Much later, a cursor taken in the middle of a page is as valid as one from its end.
     sim.run_for(120 * SECOND);
     sim.publish(a, "news", "key", "one").try_now().unwrap();
     sim.publish(a, "news", "key", "two").try_now().unwrap();
@@ -95,7 +97,7 @@ fn who_comes_back_hears_of_a_peer_that_came_and_went_meanwhile() {
     let mut reader = Reader::new(&sim, b, WatchFilter::all().after(within));
     assert!(is_of_a(reader.next(&sim, b)));
     assert_eq!(reader.next(&sim, b), None);
-    // Whoever begins now never missed it.
+    // A watcher that starts now has no gap for that stream.
     let mut reader = Reader::new(&sim, b, WatchFilter::all());
     assert_eq!(reader.next(&sim, b), None);
     reader.order.take(WatchBatch::Lagged(1));
@@ -111,19 +113,21 @@ fn who_comes_to_a_younger_peer_is_told_that_it_may_have_missed_something() {
     assert_eq!(reader.next(&sim, a), None);
     let cursor = reader.order.cursor().unwrap().clone();
     sim.run_for(SECOND);
-    // Whatever came and went before it, it can't know of.
+    // b cannot know about peers that joined and left before it started.
     let b = sim.start("b");
-    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
 
     let mut reader = Reader::new(&sim, b, WatchFilter::all().after(cursor.clone()));
-    let Some(WatchEvent::Flushed(flushed)) = reader.next(&sim, b) else { panic!("not told") };
+    let Some(WatchEvent::Flushed(flushed)) = reader.next(&sim, b) else {
+        panic!("expected a flush event")
+    };
     assert_eq!((&flushed.cause, &flushed.namespaces), (&FlushCause::Joined, &None));
-    assert_eq!(reader.next(&sim, b), None, "once");
+    assert_eq!(reader.next(&sim, b), None, "flush should be reported once");
     let cursor_of_b = reader.order.cursor().unwrap().clone();
     let mut reader = Reader::new(&sim, b, WatchFilter::all().after(cursor_of_b));
-    assert_eq!(reader.next(&sim, b), None, "its cursor is younger");
+    assert_eq!(reader.next(&sim, b), None, "cursor is newer than b");
     let mut reader = Reader::new(&sim, a, WatchFilter::all().after(cursor));
-    assert_eq!(reader.next(&sim, a), None, "this peer was there all the time");
+    assert_eq!(reader.next(&sim, a), None, "a is older than the cursor");
 }
 
 #[test]
@@ -131,7 +135,7 @@ fn a_cursor_by_a_calendar_that_is_ahead_passes_over_nobody() {
     let mut sim = Sim::new(7);
     let ahead = StartOptions { calendar_wrong: (3_600 * SECOND, false), ..StartOptions::new("a") };
     let (a, b) = (sim.start_with(ahead), sim.start("b"));
-    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     let write = |sim: &mut Sim, at, namespace| {
         sim.publish(at, namespace, "key", "").try_now().unwrap();
         sim.run_for(3 * SECOND);
@@ -143,7 +147,7 @@ fn a_cursor_by_a_calendar_that_is_ahead_passes_over_nobody() {
     write(&mut sim, b, "other");
 
     let c = sim.start("c");
-    sim.run_until("it is there", 10 * SECOND, Sim::agree);
+    sim.run_until("c joins", 10 * SECOND, Sim::agree);
     write(&mut sim, c, "news");
     let origin = sim.node(c).origin();
     sim.leave(c);
@@ -151,17 +155,19 @@ fn a_cursor_by_a_calendar_that_is_ahead_passes_over_nobody() {
     assert!(!sim.node(b).tracks(origin));
     write(&mut sim, b, "other");
     let younger = sim.start("d");
-    sim.run_until("it is there", 10 * SECOND, Sim::agree);
+    sim.run_until("d joins", 10 * SECOND, Sim::agree);
 
     let mut reader = Reader::new(&sim, b, after.clone());
-    let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else { panic!("not told") };
+    let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else {
+        panic!("expected an applied event")
+    };
     assert_eq!((news.peer, reader.next(&sim, b)), (origin.peer.0, None));
-    // Who has begun to catch up at `a`, and has all of `b` by then, has heard of it too.
+    // A watcher that catches up from the beginning at `a` sees the record of `c` too.
     let cursor = "0".parse().unwrap();
     let first = Reader::new(&sim, a, WatchFilter::all().after(cursor)).next(&sim, a);
     assert!(matches!(first, Some(WatchEvent::Applied(news)) if news.peer == origin.peer.0));
     let told = Reader::new(&sim, younger, after).next(&sim, younger);
-    assert!(matches!(told, Some(WatchEvent::Flushed(_))), "it can't know of c: {told:?}");
+    assert!(matches!(told, Some(WatchEvent::Flushed(_))), "d started after c left: {told:?}");
 }
 
 #[test]
@@ -175,16 +181,18 @@ fn flushes_that_did_not_reach_a_slow_watcher_are_told_as_one() {
         let users = FlushedNamespace { name: "users".to_owned(), is_whole: true };
         reader.flushes.add(now, FlushCause::Away, Some(vec![users]), "away".to_owned())
     };
-    // The channel ran over and lost one, and then two.
+    // The channel overflows and drops one flush, and later two.
     let lost = flush(&mut reader);
     reader.order.take(WatchBatch::Lagged(1));
     assert_eq!(reader.next(&sim, a), Some(WatchEvent::Flushed(lost.clone())));
     reader.order.take(WatchBatch::Flushed(lost));
-    assert_eq!(reader.next(&sim, a), None, "it knows that one");
+    assert_eq!(reader.next(&sim, a), None, "flush should not be repeated");
     flush(&mut reader);
     flush(&mut reader);
     reader.order.take(WatchBatch::Lagged(2));
-    let Some(WatchEvent::Flushed(all)) = reader.next(&sim, a) else { panic!("not told") };
+    let Some(WatchEvent::Flushed(all)) = reader.next(&sim, a) else {
+        panic!("expected a flush event")
+    };
     assert_eq!((&all.cause, &all.namespaces), (&FlushCause::Away, &None));
     assert_eq!(reader.next(&sim, a), None);
 }
@@ -193,22 +201,22 @@ fn flushes_that_did_not_reach_a_slow_watcher_are_told_as_one() {
 fn who_watches_a_joiner_is_told_of_what_comes_and_not_of_what_was() {
     let mut sim = Sim::new(4);
     let (a, b) = (sim.start("a"), sim.start("b"));
-    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     let users = sim.cache::<u32>(a, "users");
-    // More than a joiner asks for.
+    // More records than a joiner pulls.
     for n in 0..=JOIN_PULL_RECORDS_MAX {
         users.invalidate(n.to_le_bytes()).try_now().unwrap();
     }
     let origin = sim.node(a).origin();
     let all = JOIN_PULL_RECORDS_MAX + 1;
-    sim.run_until("b has them", 10 * SECOND, |sim| sim.node(b).held_of(origin).0 == all);
+    sim.run_until("b has all records", 10 * SECOND, |sim| sim.node(b).held_of(origin).0 == all);
 
     let c = sim.start("c");
     let mut reader = Reader::new(&sim, c, WatchFilter::all());
     assert_eq!(reader.next(&sim, c), None);
-    sim.run_until("it has joined", 10 * SECOND, Sim::agree);
+    sim.run_until("c joins", 10 * SECOND, Sim::agree);
     assert_eq!(sim.node(c).held_of(origin).0, all);
-    // As it is told of the flush that ends joining.
+    // Deliver the flush that completes the join.
     let (cause, reason) = (FlushCause::Joined, "joined".to_owned());
     let flushed = reader.flushes.add(sim.time_at(c), cause, None, reason);
     reader.order.take(WatchBatch::Flushed(flushed.clone()));
@@ -217,7 +225,9 @@ fn who_watches_a_joiner_is_told_of_what_comes_and_not_of_what_was() {
     users.invalidate("ann").try_now().unwrap();
     sim.run_for(SECOND);
     reader.order.take(WatchBatch::Lagged(1));
-    let Some(WatchEvent::Applied(one)) = reader.next(&sim, c) else { panic!("not told") };
+    let Some(WatchEvent::Applied(one)) = reader.next(&sim, c) else {
+        panic!("expected an applied event")
+    };
     assert_eq!((one.peer, one.seq), (origin.peer.0, all + 1));
 }
 
@@ -227,12 +237,14 @@ fn what_left_the_log_is_told_as_missing_and_the_rest_in_order() {
     let mut sim = Sim::new(2);
     let small = StartOptions { log_bytes: 1 << 20, ..StartOptions::new("b") };
     let (a, b) = (sim.start("a"), sim.start_with(small));
-    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     for _ in 0..MESSAGES {
         sim.publish(a, "news", "key", noise(60_000)).try_now().unwrap();
     }
     let origin = sim.node(a).origin();
-    sim.run_until("all has arrived", 30 * SECOND, |sim| sim.node(b).held_of(origin).0 == MESSAGES);
+    sim.run_until("b has all records", 30 * SECOND, |sim| {
+        sim.node(b).held_of(origin).0 == MESSAGES
+    });
 
     let beginning = "0".parse().unwrap();
     let mut reader = Reader::new(&sim, b, WatchFilter::namespace("news").after(beginning));
@@ -252,7 +264,7 @@ fn what_left_the_log_is_told_as_missing_and_the_rest_in_order() {
             WatchEvent::Flushed(flushed) => panic!("{flushed:?}"),
         }
     }
-    assert_eq!((last, there), (MESSAGES, 17), "a mebibyte holds so many");
+    assert_eq!((last, there), (MESSAGES, 17), "a 1 MiB log should retain 17 messages");
     assert!(reader.pages > 5, "{} pages", reader.pages);
 }
 
@@ -260,7 +272,7 @@ fn what_left_the_log_is_told_as_missing_and_the_rest_in_order() {
 fn a_busy_stream_leaves_room_for_others_in_the_pages() {
     let mut sim = Sim::new(3);
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
-    sim.run_until("they have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     for _ in 0..40 {
         sim.publish(peers[0], "news", "busy", noise(60_000)).try_now().unwrap();
     }
@@ -269,6 +281,6 @@ fn a_busy_stream_leaves_room_for_others_in_the_pages() {
     let mut reader = Reader::new(&sim, peers[2], WatchFilter::all().after("0".parse().unwrap()));
     let is_quiet = |event: WatchEvent| matches!(event, WatchEvent::Applied(one) if one.key.as_deref() == Some(b"quiet"));
     while !reader.next(&sim, peers[2]).is_some_and(is_quiet) {
-        assert!(reader.pages <= 3, "it waits for the busy one");
+        assert!(reader.pages <= 3, "quiet stream should not wait for the busy one");
     }
 }
