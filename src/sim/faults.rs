@@ -102,6 +102,16 @@ impl FaultKind {
             _ => 1,
         }
     }
+
+    /// Returns whether this kind of fault ends a process, which may have the only copy of a record.
+    pub(super) const fn ends_process(self) -> bool {
+        matches!(self, Self::Crash | Self::Restart | Self::Leave)
+    }
+
+    /// Returns whether this kind of fault can make a running process unreachable.
+    pub(super) const fn isolates_process(self) -> bool {
+        matches!(self, Self::Split | Self::OneWay | Self::Flapping | Self::Pause)
+    }
 }
 
 /// One scheduled fault in a run.

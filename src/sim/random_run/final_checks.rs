@@ -174,11 +174,10 @@ impl Run {
     /// allowed if a name is taken over while its previous owner is unreachable, because that
     /// process then counts as gone, along with the records that only it has.
     pub(super) fn look_for_needless_flushes(&mut self) {
-        let has = |kinds: &[FaultKind]| kinds.iter().any(|&kind| self.plan.has(kind));
-        let away = [FaultKind::Split, FaultKind::OneWay, FaultKind::Flapping, FaultKind::Pause];
+        let has = |is_kind: fn(FaultKind) -> bool| self.plan.kinds().into_iter().any(is_kind);
         let may = self.plan.log_age.is_some()
-            || has(&[FaultKind::Crash, FaultKind::Restart, FaultKind::Leave])
-            || (has(&[FaultKind::Namesake]) && has(&away));
+            || has(FaultKind::ends_process)
+            || (self.plan.has(FaultKind::Namesake) && has(FaultKind::isolates_process));
         let flushes = self.judge.avoidable_flushes;
         if flushes > 0 && !may {
             self.judge.find(&self.sim, &format!("{flushes} flushes, but no record was lost"));
