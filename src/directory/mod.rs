@@ -14,9 +14,9 @@
 //! runs in a supervised task, which is restarted with only this peer's metadata; restarts are
 //! counted. This relies on unwinding, so a build with `panic = "abort"` loses the protection.
 
-mod chunk;
-mod facts;
-mod guard;
+mod fragment;
+mod framing;
+mod metadata;
 mod socket;
 mod stats;
 mod supervisor;
@@ -33,9 +33,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use self::chunk::SECTION_BYTES_MAX;
-pub(crate) use self::facts::FACT_VALUE_BYTES_MAX;
-pub use self::facts::InvalidFact;
+use self::fragment::SECTION_BYTES_MAX;
+pub(crate) use self::metadata::FACT_VALUE_BYTES_MAX;
+pub use self::metadata::InvalidFact;
 pub(crate) use self::stats::DirectoryStats;
 use self::supervisor::{Shared, Supervisor, Wishes};
 
@@ -91,7 +91,7 @@ impl Default for Tuning {
 pub(crate) fn any_sections() -> impl FnMut(&[u8]) {
     use chitchat::{ChitchatMessage, Deserializable as _};
 
-    let mut whole = chunk::Reassembler::default();
+    let mut whole = fragment::Reassembler::default();
     let mut port = 0;
     move |bytes| {
         port = (port + 1) % 100;
@@ -99,8 +99,8 @@ pub(crate) fn any_sections() -> impl FnMut(&[u8]) {
         if bytes.len() > SECTION_BYTES_MAX {
             return;
         }
-        if let chunk::Joined::Message(message) = whole.push(from, bytes)
-            && guard::admits(&message)
+        if let fragment::Joined::Message(message) = whole.push(from, bytes)
+            && framing::admits(&message)
         {
             // A message or an error; what it says is for the task that is watched.
             let _ = ChitchatMessage::deserialize(&mut &message[..]);
@@ -135,10 +135,10 @@ impl Directory {
     }
 
     fn start_tuned(config: DirectoryConfig, tuning: Tuning) -> Result<Self, InvalidFact> {
-        facts::check_key(&config.node_id)?;
+        metadata::check_key(&config.node_id)?;
         let mut own = BTreeMap::new();
         for (key, value) in &config.facts {
-            facts::put(&mut own, key, value)?;
+            metadata::put(&mut own, key, value)?;
         }
         let shared = Arc::new(Shared::new(Wishes::new(own)));
         let (inbox, inbox_out) = mpsc::channel(INBOX_SECTIONS_MAX);
@@ -205,7 +205,7 @@ impl Directory {
     /// # Errors
     /// [`InvalidFact`]; nothing has changed then.
     pub(crate) fn set(&self, key: &str, value: &str) -> Result<(), InvalidFact> {
-        self.shared.wish(|wishes| facts::put(&mut wishes.own, key, value))
+        self.shared.wish(|wishes| metadata::put(&mut wishes.own, key, value))
     }
 
     /// What is known about a peer: the facts of its newest lifetime. Empty when nothing is known,

@@ -12,7 +12,7 @@ use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use tokio::sync::mpsc;
 
 use super::supervisor::Shared;
-use super::{chunk, guard, lock};
+use super::{fragment, framing, lock};
 
 /// Hands its one [`MeshSocket`] to chitchat.
 pub(super) struct MeshTransport(Mutex<Option<MeshSocket>>);
@@ -47,7 +47,7 @@ impl Socket for MeshSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let counters = &self.shared.counters;
         let bytes = message.serialize_to_vec();
-        let Some(sections) = chunk::split(self.shared.next_message_id(), &bytes) else {
+        let Some(sections) = fragment::split(self.shared.next_message_id(), &bytes) else {
             counters.outbox_too_long.add(1);
             return Ok(());
         };
@@ -75,7 +75,7 @@ impl Socket for MeshSocket {
                 anyhow::bail!("metadata gossip has stopped");
             };
             let counters = &self.shared.counters;
-            if !guard::admits(&bytes) {
+            if !framing::admits(&bytes) {
                 counters.messages_malformed.add(1);
                 continue;
             }

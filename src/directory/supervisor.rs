@@ -16,8 +16,8 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::chunk::{Joined, Reassembler};
-use super::facts::Book;
+use super::fragment::{Joined, Reassembler};
+use super::metadata::Book;
 use super::socket::{MeshSocket, MeshTransport};
 use super::stats::{Counters, DirectoryStats};
 use super::{CONTACTS_MAX, DirectoryConfig, GRACE, RESTART_WAIT_MAX, Tuning, lock};

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::time::{Instant, sleep};
 
-use super::facts::{FACT_VALUE_BYTES_MAX, FACTS_MAX};
+use super::metadata::{FACT_VALUE_BYTES_MAX, FACTS_MAX};
 use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -132,7 +132,7 @@ async fn garbage_is_counted_and_changes_nothing() {
     node.handle(addr(9), &[0; SECTION_BYTES_MAX + 1]);
     node.handle(addr(9), &[1, 0, 0, 0, 9, 3, 1]);
     for junk in [&b"junk"[..], &ack(&[Op::Raw(vec![77; 40])]), &[0x53, 0xb0, 0, 0, 255, 255]] {
-        for section in chunk::split(1, junk).unwrap() {
+        for section in fragment::split(1, junk).unwrap() {
             node.handle(addr(9), &section);
         }
     }
@@ -159,7 +159,7 @@ async fn a_message_that_kills_chitchat_is_survived() {
         Op::Node { name: "node-0", generation: 1, addr: addr(0) },
         Op::Fact { key: "\u{e9}", value: "x", version: 900 },
     ]);
-    for section in chunk::split(1, &kill).unwrap() {
+    for section in fragment::split(1, &kill).unwrap() {
         net.nodes[0].handle(addr(9), &section);
     }
     wait_for("the death is counted", || net.nodes[0].stats().restarts == 1).await;
@@ -181,7 +181,7 @@ async fn a_version_that_cannot_rise_is_survived() {
         Op::Node { name: "node-0", generation: 1, addr: addr(0) },
         Op::Fact { key: "role", value: "forged", version: u64::MAX },
     ]);
-    for section in chunk::split(1, &forged).unwrap() {
+    for section in fragment::split(1, &forged).unwrap() {
         net.nodes[0].handle(addr(9), &section);
     }
     let before = net.nodes[0].stats().messages_in;

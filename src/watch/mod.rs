@@ -2,7 +2,7 @@
 //!
 //! The event loop broadcasts batches on one bounded channel, which each watcher reads at its own
 //! pace. A separate thread wakes waiting watchers ([`notifier`]). Each watcher restores sequence
-//! order itself ([`order`]). When it falls behind, resumes from a cursor or sees a gap, it requests
+//! order itself ([`sequencer`]). When it falls behind, resumes from a cursor or sees a gap, it requests
 //! the missing records from the repair log ([`page`]). Idle and stalled watchers therefore add no
 //! work to the event loop, and a lagging watcher learns exactly which records it missed.
 
@@ -11,8 +11,8 @@ mod event;
 mod filter;
 mod flushes;
 mod notifier;
-mod order;
 mod page;
+mod sequencer;
 mod topic;
 mod unpack;
 
@@ -35,10 +35,10 @@ pub use self::event::{
 pub use self::filter::WatchFilter;
 pub(crate) use self::flushes::Flushes;
 use self::notifier::Notifier;
-pub(crate) use self::order::Order;
-#[cfg(feature = "regions")]
-pub(crate) use self::order::Part;
 pub(crate) use self::page::{Page, Question, read};
+pub(crate) use self::sequencer::Order;
+#[cfg(feature = "regions")]
+pub(crate) use self::sequencer::Part;
 pub use self::topic::InvalidTopic;
 pub(crate) use self::unpack::Unpacker;
 
