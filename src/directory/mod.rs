@@ -17,6 +17,7 @@
 mod fragment;
 mod framing;
 mod metadata;
+mod shared;
 mod socket;
 mod stats;
 mod supervisor;
@@ -36,8 +37,9 @@ use tokio::task::JoinHandle;
 use self::fragment::SECTION_BYTES_MAX;
 pub(crate) use self::metadata::FACT_VALUE_BYTES_MAX;
 pub use self::metadata::InvalidFact;
+use self::shared::{Shared, Wishes};
 pub(crate) use self::stats::DirectoryStats;
-use self::supervisor::{Shared, Supervisor, Wishes};
+use self::supervisor::Supervisor;
 
 /// How often chitchat gossips by itself. These facts change when a process starts or an operator
 /// acts; at five peers a round costs about a kilobyte.

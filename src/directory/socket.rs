@@ -11,7 +11,7 @@ use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use tokio::sync::mpsc;
 
-use super::supervisor::Shared;
+use super::shared::Shared;
 use super::{fragment, framing, lock};
 
 /// Hands its one [`MeshSocket`] to chitchat.

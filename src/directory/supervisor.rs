@@ -4,23 +4,21 @@
 //! Chitchat's task is its only child and stops before it does. The supervisor waits only for events
 //! and deadlines, so it does not poll while idle.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::fragment::{Joined, Reassembler};
-use super::metadata::Book;
+use super::shared::Shared;
 use super::socket::{MeshSocket, MeshTransport};
-use super::stats::{Counters, DirectoryStats};
-use super::{CONTACTS_MAX, DirectoryConfig, GRACE, RESTART_WAIT_MAX, Tuning, lock};
+use super::{CONTACTS_MAX, DirectoryConfig, GRACE, RESTART_WAIT_MAX, Tuning};
 use crate::log;
 
 /// Peers are contacted this far apart: three a second, so that a mesh coming up does not flood a joiner.
@@ -40,66 +38,6 @@ const BYTES_MAX: usize = 64 << 20;
 const STOP_WAIT: Duration = Duration::from_secs(1);
 /// A life as long as this was a good one: the wait before the next restart is short again.
 const GOOD_LIFE: Duration = Duration::from_secs(600);
-
-/// What callers want done, set at any time, picked up when the supervisor wakes.
-#[derive(Debug)]
-pub(super) struct Wishes {
-    pub(super) own: BTreeMap<String, String>,
-    pub(super) contacts: VecDeque<SocketAddr>,
-    pub(super) stop: bool,
-}
-
-impl Wishes {
-    pub(super) fn new(own: BTreeMap<String, String>) -> Self {
-        Self { own, contacts: VecDeque::new(), stop: false }
-    }
-}
-
-/// What the handle, the supervisor and chitchat's socket share.
-#[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) counters: Counters,
-    pub(super) book: ArcSwap<Book>,
-    /// Chitchat's state may have moved.
-    pub(super) moved: Notify,
-    wishes: Mutex<Wishes>,
-    wished: Notify,
-    message_id: AtomicU32,
-}
-
-impl Shared {
-    pub(super) fn new(wishes: Wishes) -> Self {
-        Self {
-            counters: Counters::default(),
-            book: ArcSwap::default(),
-            moved: Notify::new(),
-            wishes: Mutex::new(wishes),
-            wished: Notify::new(),
-            message_id: AtomicU32::new(0),
-        }
-    }
-
-    pub(super) fn wishes(&self) -> MutexGuard<'_, Wishes> {
-        lock(&self.wishes)
-    }
-
-    /// Changes the wishes and wakes the supervisor.
-    pub(super) fn wish<T>(&self, change: impl FnOnce(&mut Wishes) -> T) -> T {
-        let result = change(&mut self.wishes());
-        self.wished.notify_one();
-        result
-    }
-
-    pub(super) fn next_message_id(&self) -> u32 {
-        // Relaxed: only needs to differ from the others, which an atomic add gives by itself.
-        self.message_id.fetch_add(1, Ordering::Relaxed)
-    }
-
-    pub(super) fn stats(&self) -> DirectoryStats {
-        let book = self.book.load();
-        self.counters.read(book.nodes.len() as u64, book.bytes as u64)
-    }
-}
 
 /// A peer to contact.
 #[derive(Clone, Copy, Debug)]

@@ -4,11 +4,11 @@
 //! are read in place until the next call. A buffer holds one datagram, or several of equal size
 //! coalesced by generic receive offload (GRO), which the arena splits again.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, slice::ChunksExactMut};
 
 use quinn_udp::RecvMeta;
 
-use super::{counters::Volume, sys};
+use super::counters::Volume;
 
 /// How many messages one receive call may fill: what `quinn-udp` asks of one `recvmmsg`.
 pub(super) const SLOTS: usize = 32;
@@ -94,7 +94,7 @@ impl RecvArena {
     /// into as many metas; it returns how many it filled.
     pub(super) fn fill<E>(
         &mut self,
-        fill: impl FnOnce(sys::Slots<'_>, &mut [RecvMeta]) -> Result<usize, E>,
+        fill: impl FnOnce(ChunksExactMut<'_, u8>, &mut [RecvMeta]) -> Result<usize, E>,
     ) -> Result<usize, E> {
         self.messages = 0;
         let offered = std::mem::replace(&mut self.offered, SLOTS_AT_FIRST);

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use weft_proto::id::Boot;
 use weft_proto::time::Now;
 
+use super::cursor::Cursor;
 use super::event::{FlushCause, Flushed, FlushedNamespace};
-use super::page::Question;
 
 /// See the module.
 #[derive(Debug)]
@@ -43,9 +43,13 @@ impl Flushes {
     }
 
     /// The number of the last one, and what to tell who asks this.
-    pub(super) fn beyond(&self, question: &Question) -> (u64, Option<Arc<Flushed>>) {
+    pub(super) fn beyond(
+        &self,
+        last_seen: Option<u64>,
+        cursor: Option<&Cursor>,
+    ) -> (u64, Option<Arc<Flushed>>) {
         let number = self.last.number;
-        let missed = match (question.flushes, &question.cursor) {
+        let missed = match (last_seen, cursor) {
             (Some(told), _) => number - told,
             // How many it missed is not known.
             (None, Some(cursor)) if (1..=self.at).contains(&cursor.at) => u64::MAX,

@@ -114,7 +114,7 @@ pub(crate) fn read(
     if let (1, Some(cursor)) = (question.number, &mut question.cursor) {
         cursor.at = moment_here(node, now, cursor);
     }
-    let (flushes, flushed) = flushes.beyond(&question);
+    let (flushes, flushed) = flushes.beyond(question.flushes, question.cursor.as_ref());
     let at = now.wall.as_millis();
     let gone_for = |since| now.at.saturating_since(since);
     let Question { cursor, begins_here, number, .. } = question;

@@ -7,7 +7,6 @@ use std::{
     io::{self, PipeReader, PipeWriter, Read as _, Write as _},
     net::{Ipv4Addr, SocketAddr},
     os::fd::{AsFd, BorrowedFd},
-    slice::ChunksExactMut,
 };
 
 use std::net::UdpSocket;
@@ -44,9 +43,6 @@ pub(crate) fn at_forks(before: extern "C" fn(), parent: extern "C" fn(), child: 
         unsafe { libc::pthread_atfork(Some(before), Some(parent), Some(child)) };
     });
 }
-
-/// The buffers of an arena.
-pub(super) type Slots<'a> = ChunksExactMut<'a, u8>;
 
 /// One destination and what it gets.
 #[derive(Clone, Copy, Debug)]
