@@ -47,25 +47,25 @@ impl Lost {
 
 macro_rules! debug {
     ($($event:tt)+) => {
-        $crate::log::later(::tracing::Level::DEBUG, move || ::tracing::debug!($($event)+))
+        $crate::log::defer(::tracing::Level::DEBUG, move || ::tracing::debug!($($event)+))
     };
 }
 
 macro_rules! info {
     ($($event:tt)+) => {
-        $crate::log::later(::tracing::Level::INFO, move || ::tracing::info!($($event)+))
+        $crate::log::defer(::tracing::Level::INFO, move || ::tracing::info!($($event)+))
     };
 }
 
 macro_rules! warning {
     ($($event:tt)+) => {
-        $crate::log::later(::tracing::Level::WARN, move || ::tracing::warn!($($event)+))
+        $crate::log::defer(::tracing::Level::WARN, move || ::tracing::warn!($($event)+))
     };
 }
 
 macro_rules! error {
     ($($event:tt)+) => {
-        $crate::log::later(::tracing::Level::ERROR, move || ::tracing::error!($($event)+))
+        $crate::log::defer(::tracing::Level::ERROR, move || ::tracing::error!($($event)+))
     };
 }
 
@@ -73,7 +73,7 @@ macro_rules! error {
 pub(crate) use {debug, error, info, warning as warn};
 
 /// Leaves an event of this level to be told. For the macros.
-pub(crate) fn later(level: tracing::Level, event: impl FnOnce() + Send + 'static) {
+pub(crate) fn defer(level: tracing::Level, event: impl FnOnce() + Send + 'static) {
     // No subscriber is asked for this. Where there never was one, `tracing` may hand events to the `log`
     // crate.
     if level > LevelFilter::current() && has_been_set() {

@@ -155,8 +155,8 @@ fn prepare(
         let _ = socket.set_multicast_ttl_v4(options.multicast_ttl);
         let _ = socket.set_multicast_loop_v4(true);
     }
-    sys::forbid_fragments(socket, addr.is_ipv6())?;
-    sys::only_joined_groups(socket, addr.is_ipv6())?;
+    sys::disable_fragmentation(socket, addr.is_ipv6())?;
+    sys::restrict_to_joined_groups(socket, addr.is_ipv6())?;
     set_buffers(socket, options)
 }
 
@@ -177,8 +177,8 @@ fn set_buffers(socket: &Socket, options: &PortOptions) -> io::Result<Buffers> {
     }
     Ok(Buffers {
         recv_asked: options.recv_buffer,
-        recv_granted: socket.recv_buffer_size()? / sys::BUFFER_BOOKKEEPING,
+        recv_granted: socket.recv_buffer_size()? / sys::BUFFER_OVERHEAD_FACTOR,
         send_asked: options.send_buffer,
-        send_granted: socket.send_buffer_size()? / sys::BUFFER_BOOKKEEPING,
+        send_granted: socket.send_buffer_size()? / sys::BUFFER_OVERHEAD_FACTOR,
     })
 }

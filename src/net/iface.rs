@@ -94,7 +94,7 @@ pub(crate) fn interfaces() -> io::Result<Vec<Interface>> {
         found.push(Interface {
             is_up: entry.is_oper_up(),
             is_loopback: entry.is_loopback(),
-            is_multicast: sys::carries_multicast(&entry.name),
+            is_multicast: sys::supports_multicast(&entry.name),
             addresses: vec![address],
             name: entry.name,
             index,

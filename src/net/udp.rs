@@ -115,7 +115,8 @@ impl UdpPort {
         let mut passed_over = 0;
         loop {
             arena.clear();
-            let sys::Taken { messages, calls, is_drained } = self.path.recv(&self.socket, arena);
+            let sys::RecvOutcome { messages, calls, is_drained } =
+                self.path.recv(&self.socket, arena);
             self.tally.recv_calls(calls);
             match messages {
                 Ok(_) => {

@@ -15,7 +15,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use socket2::{SockRef, Socket};
 use std::net::UdpSocket;
 
-use super::{Message, Taken, Via};
+use super::{Message, RecvOutcome, Via};
 use crate::net::arena::{RecvArena, SLOTS};
 
 const _: () = assert!(SLOTS <= quinn_udp::BATCH_SIZE, "one recvmmsg fills all slots");
@@ -25,7 +25,7 @@ const _: () = assert!(SLOTS <= quinn_udp::BATCH_SIZE, "one recvmmsg fills all sl
 const SEND_BATCH: usize = 64;
 
 /// The kernel doubles what is asked for, for its own bookkeeping, and reports the double.
-pub(in crate::net) const BUFFER_BOOKKEEPING: usize = 2;
+pub(in crate::net) const BUFFER_OVERHEAD_FACTOR: usize = 2;
 
 /// The flag of `/sys/class/net/NAME/flags` for interfaces that carry multicast (IFF_MULTICAST).
 const FLAG_MULTICAST: u32 = libc::IFF_MULTICAST as u32;
@@ -67,7 +67,7 @@ impl Native {
     }
 
     /// One `recvmmsg` into the buffers that the arena offers.
-    pub(super) fn recv(&self, socket: &UdpSocket, arena: &mut RecvArena) -> Taken {
+    pub(super) fn recv(&self, socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
         let mut offered = 0;
         let messages = arena.fill(|mut slots, metas| {
             offered = slots.len();
@@ -76,7 +76,7 @@ impl Native {
             self.state.recv(UdpSockRef::from(socket), &mut buffers[..offered], metas)
         });
         let is_drained = matches!(messages, Ok(count) if count < offered);
-        Taken { messages, calls: 1, is_drained }
+        RecvOutcome { messages, calls: 1, is_drained }
     }
 }
 
@@ -256,9 +256,9 @@ fn set_option(
     let len = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the descriptor is open for as long as it is borrowed, and the pointer and the length
     // describe `value`, which the call only reads.
-    let done =
+    let result =
         unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const value).cast(), len) };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Sets the receive buffer past the system's limit, which takes a privilege.
@@ -278,7 +278,7 @@ fn force_buffer(socket: &Socket, name: libc::c_int, bytes: usize) -> io::Result<
 
 /// Has every datagram leave in one piece or not at all. The path MTU the kernel learnt from others
 /// is not heeded (PROBE): a forged message must not shrink what we send.
-pub(in crate::net) fn forbid_fragments(socket: &Socket, v6: bool) -> io::Result<()> {
+pub(in crate::net) fn disable_fragmentation(socket: &Socket, v6: bool) -> io::Result<()> {
     let fd = socket.as_fd();
     // On IPv6 sockets too, for mapped IPv4 addresses.
     set_option(fd, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
@@ -290,7 +290,7 @@ pub(in crate::net) fn forbid_fragments(socket: &Socket, v6: bool) -> io::Result<
 }
 
 /// Keeps away datagrams of groups that some other socket of this host joined.
-pub(in crate::net) fn only_joined_groups(socket: &Socket, v6: bool) -> io::Result<()> {
+pub(in crate::net) fn restrict_to_joined_groups(socket: &Socket, v6: bool) -> io::Result<()> {
     if v6 {
         // Kernels before 4.20 lack it, and then what arrives too much is sorted out by content.
         let _ = socket.set_multicast_all_v6(false);
@@ -305,7 +305,7 @@ pub(in crate::net) fn kernel_drops(socket: &UdpSocket) -> Option<u64> {
     let mut len = size_of_val(&values) as libc::socklen_t;
     // SAFETY: the descriptor is open for as long as `socket` is borrowed; the pointer and the
     // length describe `values`, any bytes of which are valid integers, and `len` is ours too.
-    let done = unsafe {
+    let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),
             libc::SOL_SOCKET,
@@ -314,11 +314,11 @@ pub(in crate::net) fn kernel_drops(socket: &UdpSocket) -> Option<u64> {
             &raw mut len,
         )
     };
-    (done == 0).then(|| u64::from(values[libc::SK_MEMINFO_DROPS as usize]))
+    (result == 0).then(|| u64::from(values[libc::SK_MEMINFO_DROPS as usize]))
 }
 
 /// Whether an interface carries multicast. One that does not say is taken to.
-pub(in crate::net) fn carries_multicast(name: &str) -> bool {
+pub(in crate::net) fn supports_multicast(name: &str) -> bool {
     let Ok(text) = fs::read_to_string(format!("/sys/class/net/{name}/flags")) else {
         return true;
     };

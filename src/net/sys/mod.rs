@@ -26,8 +26,8 @@ use portable as system;
 
 pub(crate) use system::monotonic_nanos;
 pub(super) use system::{
-    BUFFER_BOOKKEEPING, carries_multicast, forbid_fragments, force_recv_buffer, force_send_buffer,
-    kernel_drops, only_joined_groups,
+    BUFFER_OVERHEAD_FACTOR, disable_fragmentation, force_recv_buffer, force_send_buffer,
+    kernel_drops, restrict_to_joined_groups, supports_multicast,
 };
 
 #[cfg(all(test, target_os = "linux"))]
@@ -71,7 +71,7 @@ pub(super) struct Via {
 
 /// What one look at the socket brought.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct RecvOutcome {
     /// How many messages are in the arena now.
     pub(super) messages: io::Result<usize>,
     /// How many system calls it took.
@@ -182,7 +182,7 @@ impl Path {
     }
 
     /// Fills the arena with what has arrived.
-    pub(super) fn recv(&self, socket: &UdpSocket, arena: &mut RecvArena) -> Taken {
+    pub(super) fn recv(&self, socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
         match self {
             #[cfg(target_os = "linux")]
             Self::Native(native) => native.recv(socket, arena),

@@ -7,11 +7,11 @@ use std::io;
 use socket2::{SockAddr, SockRef};
 use std::net::UdpSocket;
 
-use super::{Message, Taken};
+use super::{Message, RecvOutcome};
 use crate::net::arena::RecvArena;
 
 /// Receives datagrams, one per buffer, until there is none left or the arena is full.
-pub(super) fn recv(socket: &UdpSocket, arena: &mut RecvArena) -> Taken {
+pub(super) fn recv(socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
     let mut calls = 0;
     let messages = arena.fill(|slots, metas| {
         let mut filled = 0;
@@ -32,7 +32,7 @@ pub(super) fn recv(socket: &UdpSocket, arena: &mut RecvArena) -> Taken {
         Ok(filled)
     });
     // The next call finds nothing left, and notes it.
-    Taken { messages, calls, is_drained: false }
+    RecvOutcome { messages, calls, is_drained: false }
 }
 
 /// Sends the first message.
@@ -72,7 +72,7 @@ mod options {
     use std::net::UdpSocket;
 
     /// Buffers are granted as they are asked for.
-    pub(in crate::net) const BUFFER_BOOKKEEPING: usize = 1;
+    pub(in crate::net) const BUFFER_OVERHEAD_FACTOR: usize = 1;
 
     /// There is no way around the limit.
     pub(in crate::net) fn force_recv_buffer(_: &Socket, _: usize) -> io::Result<()> {
@@ -90,18 +90,18 @@ mod options {
     }
 
     /// The default here.
-    pub(in crate::net) fn only_joined_groups(_: &Socket, _: bool) -> io::Result<()> {
+    pub(in crate::net) fn restrict_to_joined_groups(_: &Socket, _: bool) -> io::Result<()> {
         Ok(())
     }
 
     /// Not told: joining will say.
-    pub(in crate::net) fn carries_multicast(_: &str) -> bool {
+    pub(in crate::net) fn supports_multicast(_: &str) -> bool {
         true
     }
 
     /// Has every datagram leave in one piece or not at all.
     #[cfg(target_vendor = "apple")]
-    pub(in crate::net) fn forbid_fragments(socket: &Socket, v6: bool) -> io::Result<()> {
+    pub(in crate::net) fn disable_fragmentation(socket: &Socket, v6: bool) -> io::Result<()> {
         use std::os::fd::AsRawFd;
         let (level, name) = if v6 {
             (libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG)
@@ -112,15 +112,15 @@ mod options {
         let len = size_of_val(&on) as libc::socklen_t;
         // SAFETY: the descriptor is open for as long as `socket` is borrowed, and the pointer and
         // the length describe `on`, which the call only reads.
-        let done = unsafe {
+        let result = unsafe {
             libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const on).cast(), len)
         };
-        if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+        if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
     /// No common way to ask for it; datagrams are kept small elsewhere.
     #[cfg(not(target_vendor = "apple"))]
-    pub(in crate::net) fn forbid_fragments(_: &Socket, _: bool) -> io::Result<()> {
+    pub(in crate::net) fn disable_fragmentation(_: &Socket, _: bool) -> io::Result<()> {
         Ok(())
     }
 }
