@@ -108,13 +108,13 @@ pub(crate) fn read(
     node: &Node,
     now: Now,
     unpacker: &mut Unpacker,
-    flushes: &Flushes,
+    history: &Flushes,
     mut question: Question,
 ) -> Page {
     if let (1, Some(cursor)) = (question.number, &mut question.cursor) {
         cursor.at = moment_here(node, now, cursor);
     }
-    let (flushes, flushed) = flushes.beyond(question.flushes, question.cursor.as_ref());
+    let (last_flush, flushed) = history.beyond(question.flushes, question.cursor.as_ref());
     let at = now.wall.as_millis();
     let gone_for = |since| now.at.saturating_since(since);
     let Question { cursor, begins_here, number, .. } = question;
@@ -125,12 +125,12 @@ pub(crate) fn read(
         let all = held.chain(forgotten.map(|(origin, last, _)| (origin, last)));
         let marks = all.map(|(origin, seq)| (StreamId::of(origin), seq.0)).collect();
         let cursor = Cursor { at, marks };
-        return Page { cursor, told: Vec::new(), flushes, is_whole: true };
+        return Page { cursor, told: Vec::new(), flushes: last_flush, is_whole: true };
     };
     let age = Duration::from_millis(at.saturating_sub(cursor.at));
     let mut reader = Reader { node, unpacker, told: Vec::new(), room: PAGE_BYTES };
     reader.told.extend(flushed.map(Told::Flushed));
-    let mut page = Page { cursor, told: Vec::new(), flushes, is_whole: false };
+    let mut page = Page { cursor, told: Vec::new(), flushes: last_flush, is_whole: false };
     let marks = &mut page.cursor.marks;
     // Processes that come and go without a record leave nothing.
     marks.retain(|_, mark| *mark > 0);
