@@ -7,7 +7,6 @@
 #![expect(deprecated, reason = "this module implements the deprecated names")]
 
 use crate::cache::{Cache, Reservation, Written};
-use crate::mailbox::ConsistencyToken;
 use crate::mesh::{Mesh, MeshBuilder};
 use crate::publish::EntryOptions;
 pub use crate::replicated::{
@@ -15,7 +14,7 @@ pub use crate::replicated::{
     ReplicatedMaps as HeldMaps, ReplicatedMeta as HeldMeta, ReplicatedState as HeldState,
     ReplicatedWrite as HeldWrite,
 };
-use crate::types::{Codec, PublishError};
+use crate::types::{Codec, ConsistencyToken, PublishError};
 pub use crate::view::ReplicatedMetrics as HeldFigures;
 use crate::view::{Family, Metrics, StreamStatus};
 

@@ -2,7 +2,7 @@
 //!
 //! Not part of the public API.
 
-use crate::mailbox::ConsistencyToken;
+use crate::types::ConsistencyToken;
 
 pub use weft_proto::hostile::{Decoder, Target, section_kinds};
 
@@ -15,6 +15,10 @@ fn token(bytes: &[u8]) {
     }
 }
 
+fn rpc_message(bytes: &[u8]) {
+    crate::rpc::any_question(bytes, crate::loading::any_load);
+}
+
 /// Returns the fuzz targets for the decoders of `weft-proto` and of this crate.
 pub fn targets() -> impl Iterator<Item = Target> {
     let own = [
@@ -24,7 +28,7 @@ pub fn targets() -> impl Iterator<Item = Target> {
         Target { name: "frame", make: || Box::new(crate::region::any_frame) },
         #[cfg(feature = "regions")]
         Target { name: "asks", make: || Box::new(crate::region::any_asks) },
-        Target { name: "question", make: || Box::new(crate::rpc::any_question) },
+        Target { name: "question", make: || Box::new(rpc_message) },
         Target { name: "token", make: || Box::new(token) },
     ];
     weft_proto::hostile::TARGETS.iter().copied().chain(own)

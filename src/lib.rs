@@ -108,12 +108,12 @@ mod view;
 mod watch;
 
 pub use crate::cache::{
-    BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, Figure, GroupWrite, Loaded,
-    Reservation, Reservations, RestoreError, Restored, Scan, Stale, Transaction, TransactionError,
-    Versioned, Write, WriteError, Written,
+    Answer, BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, GroupWrite, Load,
+    Loaded, Reservation, Reservations, RestoreError, Restored, Scan, Stale, Transaction,
+    TransactionError, Versioned, Write, WriteError, Written,
 };
-pub use crate::loading::{Answer, FetchError, Load, Loader, LoadingBuilder, LoadingCache};
-pub use crate::mailbox::{AckEvent, AckEvents, Behind, ConsistencyToken, InvalidToken};
+pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache};
+pub use crate::mailbox::{AckEvent, AckEvents};
 pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
 pub use crate::publish::{EntryOptions, Publishing};
 pub use crate::replicated::{
@@ -125,8 +125,9 @@ pub use crate::types::Json;
 #[cfg(feature = "postcard")]
 pub use crate::types::Postcard;
 pub use crate::types::{
-    CacheError, Codec, CodecError, InvalidScope, KeyTooLong, LoadError, NAMESPACES_MAX,
-    NamespaceError, Policy, PolicyError, PublishError, Raw, Scope,
+    Behind, CacheError, Codec, CodecError, ConsistencyToken, Figure, InvalidScope, InvalidToken,
+    KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError, PublishError, Raw,
+    Scope,
 };
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports the deprecated names")]

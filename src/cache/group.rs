@@ -7,7 +7,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use weft_proto::id::KeyHash;
 use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use weft_proto::wire::note::Note;
 
@@ -16,11 +15,8 @@ use super::write::Written;
 use crate::publish::{Call, EntryOptions, Outgoing, Place, Portion, Publishing, Room};
 use crate::registry::OwnChange;
 use crate::trace;
-use crate::types::{PublishError, check_key};
+use crate::types::{GroupKey, PublishError, check_key};
 use weft_cache::{Change, EntryMeta, Held, Ticket};
-
-/// A key of a group with its hash.
-pub(crate) type GroupKey = (KeyHash, Box<[u8]>);
 
 /// Refuses what can't be a group.
 pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {

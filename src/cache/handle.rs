@@ -3,7 +3,7 @@
 //! The mesh's event loop applies other peers' invalidations through [`AnyCache`]. Publishing is
 //! implemented in `invalidate` and `write`.
 
-use std::any::type_name;
+use std::any::{Any, type_name};
 use std::fmt;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -12,20 +12,16 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use tokio::sync::mpsc::Sender;
-use tokio::sync::mpsc::error::TrySendError;
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::wire::push::PushRecord;
 
 use super::config::Config;
 use super::push::Pushes;
 use super::reservation::{Reservation, Reservations};
-use crate::loading::OpenLoader;
 use crate::ops::{Invalidate, Lease, Named, Target};
 use crate::publish::{Membership, Publisher};
 use crate::registry::{AnyCache, Invalidation, Registry, Space};
-use crate::rpc::{Question, YOURSELF};
-use crate::types::{Rules, check_key};
+use crate::types::{Figure, Rules, check_key};
 use weft_cache::flight::Flights;
 use weft_cache::sync::drop_later;
 use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
@@ -149,7 +145,7 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     /// The settings that the cache was created with.
     pub(crate) config: Config,
     /// The state shared by the namespace's loading caches, while there are any.
-    pub(crate) loader: Mutex<Weak<OpenLoader<V>>>,
+    pub(crate) loader: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     pub(crate) flights: Flights<V>,
     pub(crate) space: Space,
     registry: Arc<Registry>,
@@ -165,18 +161,9 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     pub(crate) changing: AtomicUsize,
     /// When it last dropped what other peers may have kept, in nanoseconds since the system's boot; 0 if it never did.
     pub(crate) dropped_alone: AtomicU64,
-    /// Where questions of other peers are answered.
-    pub(crate) questions: ArcSwapOption<Sender<Question>>,
     /// What else is to be shown with its own.
     figures: ArcSwapOption<Figures>,
 }
-
-/// A custom metric, as `(name, value, description)`. See [`Cache::show_figures`].
-///
-/// The name starts with `weft_`. A name that ends in `_total` is a counter, whose value must never
-/// decrease.
-#[doc(alias = "metric")]
-pub type Figure = (&'static str, u64, &'static str);
 
 type Figures = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;
 
@@ -422,7 +409,6 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let store = Store::new(Settings { policy_of, ..settings })?;
         let (handles, flights) = (AtomicUsize::new(1), Flights::default());
         let (registered, figures) = (OnceLock::new(), ArcSwapOption::empty());
-        let questions = ArcSwapOption::empty();
         Ok(Self {
             store,
             handles,
@@ -439,7 +425,6 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             loads_once: AtomicBool::new(false),
             changing: AtomicUsize::new(0),
             dropped_alone: AtomicU64::new(0),
-            questions,
             figures,
         })
     }
@@ -535,14 +520,6 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
 
     fn drops_alone(&self) {
         self.dropped_alone.fetch_max(self.registry.time().now().as_nanos(), Relaxed);
-    }
-
-    fn asked(&self, question: Question) {
-        if let Some(questions) = &*self.questions.load()
-            && let Err(TrySendError::Full(question)) = questions.try_send(question)
-        {
-            question.answer(YOURSELF.to_vec());
-        }
     }
 
     fn keep_lease(

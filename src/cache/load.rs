@@ -1,14 +1,12 @@
 //! Read-through loading with single-flight deduplication of concurrent misses.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 use weft_proto::id::KeyHash;
 
 use super::handle::{Cache, Shared};
-use crate::loading::{Answer, Load, load_of};
-use crate::publish::EntryOptions;
+use super::loaded::{Answer, Kept, Load};
 use crate::types::{LoadError, check_key};
 use weft_cache::flight::{self, Flights, LoadFailure, Loads};
 use weft_cache::{EntryMeta, Store, Ticket};
@@ -131,48 +129,6 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         // Looked up only when the load has begun: the fence keeps out what comes over its value.
         let load = move || loader(load_of(&owner, hash, &of)).map_ok(Answer::brought);
         Ok(flight::load(shared, hash, key, load).await?)
-    }
-}
-
-/// What becomes of a value that was loaded.
-#[derive(Clone, Debug)]
-pub(crate) enum Kept {
-    /// It is stored, as these say.
-    As(EntryOptions),
-    /// It is stored with the tags of the value that was here, and for so long.
-    Tagged(Box<[u32]>, Option<Duration>),
-    /// Another peer had it, with these tags, and what is left of its time. It was loaded so long before this load began.
-    Given { tags: Box<[u32]>, ttl: Option<Duration>, before: Duration },
-    /// Another peer has loaded it, and did not store it.
-    GivenAlone,
-    /// It is for those who wait for it alone.
-    Not,
-}
-
-impl Kept {
-    /// With this time to live, unless it has one.
-    pub(crate) fn or_ttl(self, ttl: Duration) -> Self {
-        match self {
-            Self::As(options) => Self::As(options.or_ttl(ttl)),
-            Self::Tagged(tags, own) => Self::Tagged(tags, own.or(Some(ttl))),
-            Self::Given { .. } | Self::GivenAlone | Self::Not => self,
-        }
-    }
-
-    fn has_tags(&self) -> bool {
-        match self {
-            Self::As(options) => options.has_tags(),
-            Self::Tagged(tags, _) | Self::Given { tags, .. } => !tags.is_empty(),
-            // What tags it has is not known.
-            Self::GivenAlone => true,
-            Self::Not => false,
-        }
-    }
-}
-
-impl Default for Kept {
-    fn default() -> Self {
-        Self::As(EntryOptions::new())
     }
 }
 
@@ -308,4 +264,16 @@ impl<E> From<LoadFailure<E>> for LoadError<E> {
             LoadFailure::Recursive => Self::Recursive,
         }
     }
+}
+
+/// What a loader is told of a key.
+pub(crate) fn load_of<V: Clone + Send + Sync + 'static>(
+    shared: &Shared<V>,
+    hash: KeyHash,
+    key: &[u8],
+) -> Load<V> {
+    let here = shared
+        .store
+        .peek_stale(hash, key, |entry, _| (entry.value().clone(), Box::from(entry.tags())));
+    Load::new(key, here)
 }

@@ -8,9 +8,9 @@ use std::fmt;
 
 use thiserror::Error;
 
-use super::group::{GroupKey, check_group};
+use super::group::check_group;
 use super::handle::Cache;
-use crate::types::PublishError;
+use crate::types::{GroupKey, PublishError};
 use weft_cache::{Change, Condition, Held, NotCommitted, Version};
 use weft_proto::limits::GROUP_KEYS_MAX;
 

@@ -41,7 +41,7 @@ pub(super) struct Negative<V> {
 }
 
 /// Exists while the application has a loading cache for the namespace. Tasks do not keep it alive.
-pub(crate) struct OpenLoader<V> {
+pub(super) struct OpenLoader<V> {
     terms: Arc<Terms<V>>,
     /// The task that answers other peers. Its requests in progress hold cache handles, which must
     /// not keep the peer in the mesh after the application has dropped its own.
@@ -221,10 +221,11 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
             others: self.codec.map(|codec| Others::new(codec, bound, timeout)),
         });
         let mut slot = cache.shared.loader.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = slot.upgrade().unwrap_or_else(|| {
+        let open = slot.as_ref().and_then(|open| open.upgrade()?.downcast().ok());
+        let open = open.unwrap_or_else(|| {
             Arc::new(OpenLoader { terms: Arc::clone(&requested), responder: OnceLock::new() })
         });
-        *slot = Arc::downgrade(&open);
+        *slot = Some(Arc::<OpenLoader<V>>::downgrade(&open));
         drop(slot);
 
         let (terms, name) = (Arc::clone(&open.terms), Reopened(cache.namespace()));
@@ -240,7 +241,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
             Loading { loader: self.loader, terms, failures: Failures::default(), runtime };
         let cache =
             LoadingCache { cache, loading: Arc::new(loading), open: Some(Arc::clone(&open)) };
-        if open.terms.others.is_some() {
+        // A local cache does not share its values with other peers.
+        if open.terms.others.is_some() && !cache.shared.space.is_local {
             open.responder.get_or_init(|| cache.spawn_responder());
         }
         Ok(cache)

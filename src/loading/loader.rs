@@ -1,16 +1,12 @@
 //! The [`Loader`] trait and its request and result types.
 
-use std::borrow::Cow;
+use crate::cache::{Answer, Load};
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-
-use crate::cache::Kept;
-use crate::publish::EntryOptions;
-use weft_cache::flight::Brought;
 
 /// Loads the values of a [`LoadingCache`](crate::LoadingCache) from their source.
 ///
@@ -56,91 +52,6 @@ where
 
     async fn load(&self, load: Load<V>) -> Result<Answer<V>, E> {
         self(load).await.map(Into::into)
-    }
-}
-
-/// A request to load one key, passed to a [`Loader`].
-#[derive(Clone, Debug)]
-pub struct Load<V> {
-    key: Box<[u8]>,
-    /// The value that is here, and its tags.
-    stale: Option<(V, Box<[u32]>)>,
-}
-
-impl<V> Load<V> {
-    pub(super) fn new(key: &[u8], stale: Option<(V, Box<[u32]>)>) -> Self {
-        Self { key: key.into(), stale }
-    }
-
-    /// Returns the key.
-    #[must_use]
-    pub const fn key(&self) -> &[u8] {
-        &self.key
-    }
-
-    /// Returns the key as text, with invalid UTF-8 replaced by U+FFFD.
-    #[must_use]
-    pub fn text(&self) -> Cow<'_, str> {
-        String::from_utf8_lossy(&self.key)
-    }
-
-    /// Returns the cached value that this load will replace, if any.
-    ///
-    /// Use it for a conditional request, such as one with an HTTP `If-None-Match` header.
-    #[must_use]
-    pub const fn stale(&self) -> Option<&V> {
-        match &self.stale {
-            Some((value, _)) => Some(value),
-            None => None,
-        }
-    }
-
-    /// Returns an answer that renews the cached value, or `None` if there is no cached value.
-    ///
-    /// Use it when the source reports no change. The value becomes fresh and keeps its tags. It
-    /// does not keep a custom time to live; set that again with [`Answer::ttl`].
-    #[doc(alias("revalidate", "not_modified"))]
-    #[must_use]
-    pub fn unchanged(self) -> Option<Answer<V>> {
-        self.stale.map(|(value, tags)| Answer { value, kept: Kept::Tagged(tags, None) })
-    }
-}
-
-/// A loaded value with instructions for caching it.
-///
-/// Use `Answer::from(value)` to cache a value with the cache's settings.
-#[derive(Clone, Debug)]
-pub struct Answer<V> {
-    pub(super) value: V,
-    pub(super) kept: Kept,
-}
-
-impl<V> Answer<V> {
-    /// Creates an answer with its own time to live, tags or leases.
-    pub const fn with_options(value: V, options: EntryOptions) -> Self {
-        Self { value, kept: Kept::As(options) }
-    }
-
-    /// Sets the time to live of the value, unless the answer already has one.
-    #[must_use]
-    pub fn ttl(self, ttl: Duration) -> Self {
-        Self { kept: self.kept.or_ttl(ttl), ..self }
-    }
-
-    /// For the cache.
-    pub(crate) fn brought(self) -> Brought<V, Kept> {
-        Brought { value: self.value, options: self.kept }
-    }
-
-    /// Creates an answer that is returned to the waiting callers but not cached.
-    pub const fn not_stored(value: V) -> Self {
-        Self { value, kept: Kept::Not }
-    }
-}
-
-impl<V> From<V> for Answer<V> {
-    fn from(value: V) -> Self {
-        Self { value, kept: Kept::default() }
     }
 }
 

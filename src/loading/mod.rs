@@ -20,10 +20,7 @@ mod tests;
 mod waiting;
 
 pub use self::builder::LoadingBuilder;
-pub(crate) use self::builder::OpenLoader;
-pub use self::loader::{Answer, Load, Loader};
-#[cfg(any(feature = "regions", feature = "planted"))]
-pub(crate) use self::remote::Asked;
+pub use self::loader::Loader;
 #[cfg(feature = "planted")]
 pub(crate) use self::remote::Others;
 pub(crate) use self::remote::any_load;
@@ -44,11 +41,11 @@ use weft_cache::flight::{self, Brought, Landed, LoadFailure, Share};
 use weft_cache::{Entry, TimeSource};
 use weft_proto::id::KeyHash;
 
-use self::builder::{Negative, Terms};
+use self::builder::{Negative, OpenLoader, Terms};
 use self::failures::{Failures, Lately};
 use self::loader::{Answered, AnyLoader, BoxFuture, Fault};
 use self::waiting::{Patience, Waiting};
-use crate::cache::{Cache, Kept, Loaded, Shared, Stale};
+use crate::cache::{Answer, Cache, Kept, Load, Loaded, Shared, Stale, load_of};
 use crate::types::{KeyTooLong, check_key};
 
 /// Longer than a process lives, and within what tokio can wait.
@@ -517,18 +514,6 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             })
         }
     }
-}
-
-/// What a loader is told of a key.
-pub(super) fn load_of<V: Clone + Send + Sync + 'static>(
-    shared: &Shared<V>,
-    hash: KeyHash,
-    key: &[u8],
-) -> Load<V> {
-    let here = shared
-        .store
-        .peek_stale(hash, key, |entry, _| (entry.value().clone(), Box::from(entry.tags())));
-    Load::new(key, here)
 }
 
 /// Notes how a load went, also when it panics.

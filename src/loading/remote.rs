@@ -20,7 +20,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use tokio::sync::mpsc::{Receiver, channel};
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use weft_cache::sync::woken;
@@ -31,13 +30,13 @@ use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
 use super::failures::Lately;
-use super::loader::{Answer, Answered, Fault};
+use super::loader::{Answered, Fault};
 use super::{FetchError, LoadingCache};
-use crate::cache::{Cache, Kept, Shared};
-use crate::mailbox::{ConsistencyToken, Request, TokenRequests};
+use crate::cache::{Answer, Cache, Kept, Shared};
+use crate::mailbox::{Ask, Request, TokenRequests};
 use crate::registry::AnyCache as _;
-use crate::rpc::{Ask, NOBODY, Question, YOURSELF};
-use crate::types::{Codec, check_key};
+use crate::rpc::{Listener, NOBODY, Question, YOURSELF};
+use crate::types::{Codec, ConsistencyToken, check_key};
 
 /// Peers that may not answer before one loads by itself.
 const SILENT_MAX: usize = 2;
@@ -46,8 +45,7 @@ const SILENT_FOR: Duration = Duration::from_secs(10);
 const NOBODY_FOR: Duration = Duration::from_secs(60);
 /// The same for one whose load has failed: its source may be another, or its way there.
 const FAILED_FOR: Duration = Duration::from_secs(1);
-/// Questions of other peers that wait to be answered. Beyond it they are told to load by themselves.
-const QUESTIONS_MAX: usize = 1_024;
+/// The number of requests that a cache serves concurrently.
 const ANSWERS_MAX: usize = 1_024;
 /// How long a peer may take to apply what the asker had applied.
 const CATCHES_UP: Duration = Duration::from_secs(2);
@@ -60,9 +58,6 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(2);
 const EXACT: Duration = Duration::from_millis(50);
 /// Bytes of an error's text that travel.
 const ERROR_BYTES_MAX: usize = 1_024;
-
-/// Questions of other peers about one cache.
-pub(crate) type Asked = Receiver<Question>;
 
 /// What an answer begins with, beside [`NOBODY`] and [`YOURSELF`].
 const VALUE: u8 = 2;
@@ -351,7 +346,7 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         L: Future<Output = Result<V, FetchError>>,
     {
         let now = || shared.registry().time().now().as_nanos();
-        let (bytes, arrived) = (question.bytes.clone(), now());
+        let (bytes, arrived) = (question.bytes().to_vec(), now());
         // One that asks answers, too.
         self.silent().remove(&question.asker());
         let Ok(Wanted { codec, max_age, since, token, key }) = Wanted::read(&bytes) else {
@@ -425,11 +420,9 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Questions of other peers about this cache, from now on.
-    pub(crate) fn questions(&self) -> Asked {
-        let (asks, asked) = channel(QUESTIONS_MAX);
+    pub(crate) fn questions(&self) -> Listener {
         self.shared.loads_once.store(true, Relaxed);
-        self.shared.questions.store(Some(Arc::new(asks)));
-        asked
+        self.registry().rpc().listen(self.namespace())
     }
 }
 
@@ -440,7 +433,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         let (shared, loading) = (Arc::downgrade(&self.cache.shared), Arc::clone(&self.loading));
         let responder = self.loading.runtime.spawn(async move {
             let mut answers = JoinSet::new();
-            while let Some(question) = woken(asked.recv()).await {
+            while let Some(question) = asked.recv().await {
                 while answers.try_join_next().is_some() {}
                 if answers.len() >= ANSWERS_MAX {
                     answers.join_next().await;
@@ -491,7 +484,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 
     /// The key that a question is about.
     pub(crate) fn asked_for(question: &Question) -> Vec<u8> {
-        Wanted::read(&question.bytes).map(|wanted| wanted.key.to_vec()).unwrap_or_default()
+        Wanted::read(question.bytes()).map(|wanted| wanted.key.to_vec()).unwrap_or_default()
     }
 
     pub(crate) async fn answer_other<L>(

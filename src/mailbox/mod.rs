@@ -1,174 +1,39 @@
-//! Consistency tokens for read-your-writes across peers, and the request queue to the event loop.
+//! The event loop's mailbox: a bounded queue of requests from other threads.
 //!
-//! The event loop assigns sequence numbers, so a token is requested after the write and costs one
-//! loop iteration. Writes that need no token pay nothing.
-//!
-//! A token is a truncated version vector: the sequence number of its peer's latest record, plus the
-//! positions of the streams that this peer applied most recently. A reader has reached the token
-//! once it has applied all of those positions. Any value that it then finds was stored after the
-//! write, because the invalidation removed the old entry and fenced loads in flight.
+//! Callers use it to obtain and wait for consistency tokens, wait for acknowledgements, exchange
+//! RPC messages and sleep without an async runtime. The event loop drains it once per iteration,
+//! in `peer::requests`. It also shares the member list that those callers need.
 
 mod ack_log;
+mod acks;
 
 pub use self::ack_log::{AckEvent, AckEvents};
 pub(crate) use self::ack_log::{AckLog, AckResult};
+pub(crate) use self::acks::{AckPlace, AckReport, AckRequest, Wanted};
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::str::FromStr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use thiserror::Error;
 use tokio::sync::oneshot;
 use weft_proto::event::Marks;
-use weft_proto::id::{Boot, Label, Origin, PeerId, Seq};
+use weft_proto::id::{Label, Namespace, Origin, PeerId};
 use weft_proto::wire::note::Targets;
 
-use crate::cache::Cache;
-use crate::ops::{AckError, AckRequest, KnownMember};
-use crate::rpc::{Ask, Question, REACHED};
-use crate::types::PublishError;
+use crate::types::{Behind, ConsistencyToken, PublishError};
 use weft_cache::sync::{Home, woken};
 use weft_cache::{BootTime, TimeSource};
 
-/// Marks in one token: the writer's own, and those of the streams that moved last. As text it stays
-/// far below what an HTTP header may take.
-pub(crate) const TOKEN_MARKS_MAX: usize = 16;
 /// Requests that wait for the loop, or for records to arrive. Beyond it they are refused.
 const REQUESTS_MAX: usize = 4_096;
 /// Callers who wait for acknowledgements. Beyond it they are refused before they publish.
-const ACKS_MAX: usize = 4_096;
-/// The longest anybody waits for a token, which may be forged and never come true: a record that has
-/// not arrived after this is waited for in vain.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
-/// Before the marks of a token's text; another way to write them will have another number.
-const PREFIX: &str = "w1-";
-/// Hexadecimal digits of one mark: peer, boot and number.
-const MARK_DIGITS: usize = 48;
-
-/// An opaque token that provides read-your-writes consistency across peers.
-///
-/// Get a token after a write from [`Mesh::token`](crate::Mesh::token) or
-/// [`Invalidate::token`](crate::Invalidate::token). On any peer, [`Cache::get_at_least`] then waits
-/// until that write has been applied before it reads the cache.
-///
-/// A token converts to and from an ASCII string that fits in an HTTP header or a cookie. Do not
-/// interpret the string or compare tokens to order writes.
-///
-/// # Examples
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # use std::time::Duration;
-/// let mesh = weft::Mesh::standalone("shop").start().await?;
-/// let users = mesh.cache::<String>("users")?;
-/// users.write_through("ann", async || Ok::<_, std::io::Error>("Ann".to_owned())).await?;
-/// let token = mesh.token().await?;
-/// // On another peer, parse the token from the client's request.
-/// let token: weft::ConsistencyToken = token.to_string().parse()?;
-/// let ann = users.get_at_least("ann", &token, Duration::from_millis(50)).await?;
-/// assert_eq!(ann.as_deref(), Some("Ann"));
-/// # Ok(()) }
-/// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(alias("read_your_writes", "session_token"))]
-pub struct ConsistencyToken {
-    marks: Vec<(Origin, Seq)>,
-    /// Whose streams these are, where regions are separate.
-    region: Option<Label>,
-}
-
-impl ConsistencyToken {
-    /// Of these marks; more than [`TOKEN_MARKS_MAX`] are cut off, the first ones stay.
-    pub(crate) fn new(marks: impl IntoIterator<Item = (Origin, Seq)>) -> Self {
-        Self { marks: marks.into_iter().take(TOKEN_MARKS_MAX).collect(), region: None }
-    }
-
-    /// Of all of these, for another peer: it would be no text for a header.
-    pub(super) const fn whole(marks: Vec<(Origin, Seq)>) -> Self {
-        Self { marks, region: None }
-    }
-
-    /// Returns the region that issued the token, if
-    /// [regions are separate](crate::MeshBuilder::separate_regions).
-    ///
-    /// To use the token in another region, first wait for it with `Regions::arrived_here`.
-    #[must_use]
-    pub fn region(&self) -> Option<&str> {
-        self.region.as_ref().map(Label::as_str)
-    }
-
-    /// Without what its peer had only seen. That may have had another name at first.
-    #[cfg(feature = "regions")]
-    pub(crate) fn own_part(mut self, began_as: PeerId) -> Self {
-        let own = self.marks.first().map(|(origin, _)| origin.peer);
-        self.marks.retain(|(origin, _)| origin.peer == began_as || Some(origin.peer) == own);
-        self
-    }
-
-    /// What has to be applied.
-    pub(crate) fn marks(&self) -> &[(Origin, Seq)] {
-        &self.marks
-    }
-}
-
-impl fmt::Display for ConsistencyToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(PREFIX)?;
-        for (origin, seq) in &self.marks {
-            write!(f, "{:016x}{:016x}{:016x}", origin.peer.0, origin.boot.0, seq.0)?;
-        }
-        self.region.iter().try_for_each(|region| write!(f, "-{region}"))
-    }
-}
-
-/// An error returned when a string cannot be parsed as a [`ConsistencyToken`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("invalid consistency token: it is malformed or from an incompatible version of Weft")]
-pub struct InvalidToken;
-
-impl FromStr for ConsistencyToken {
-    type Err = InvalidToken;
-
-    fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let text = text.strip_prefix(PREFIX).ok_or(InvalidToken)?;
-        let (digits, region) = match text.split_once('-') {
-            None => (text, None),
-            Some((digits, region)) => (digits, Some(Label::new(region).map_err(|_| InvalidToken)?)),
-        };
-        if region.as_ref().is_some_and(|region| region.as_str().is_empty()) {
-            return Err(InvalidToken);
-        }
-        let sane = digits.len() <= MARK_DIGITS * TOKEN_MARKS_MAX
-            && digits.len().is_multiple_of(MARK_DIGITS)
-            && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-        if !sane {
-            return Err(InvalidToken);
-        }
-        let number =
-            |at: usize| u64::from_str_radix(&digits[at..at + 16], 16).map_err(|_| InvalidToken);
-        let mark = |at: usize| {
-            let origin = Origin { peer: PeerId(number(at)?), boot: Boot(number(at + 16)?) };
-            Ok((origin, Seq(number(at + 32)?)))
-        };
-        let marks = (0..digits.len()).step_by(MARK_DIGITS).map(mark).collect::<Result<_, _>>()?;
-        Ok(Self { marks, region })
-    }
-}
-
-/// An error returned when this peer did not catch up with a [`ConsistencyToken`] in time.
-///
-/// The cached value may be older than the token's write, so read from the source instead.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("this peer has not caught up with the consistency token; read from the source instead")]
-pub struct Behind;
+pub(crate) const ACKS_MAX: usize = 4_096;
 
 /// What the loop is asked.
-#[derive(Debug)]
 pub(crate) enum Request {
     /// A token for everything that was queued before this.
     Issue(oneshot::Sender<ConsistencyToken>),
@@ -177,7 +42,7 @@ pub(crate) enum Request {
     /// A question for another peer.
     Ask(Ask),
     /// The answer to one of another peer.
-    Answer((Origin, u64), Vec<u8>),
+    Answer(Of, Vec<u8>),
     /// How far each stream is applied; nothing from a joiner.
     Marks(oneshot::Sender<Option<Marks>>),
     /// To say who has applied everything that was queued before this.
@@ -188,27 +53,37 @@ pub(crate) enum Request {
         token: ConsistencyToken,
         /// On the loop's clock.
         deadline: BootTime,
-        /// Who is told.
-        reached: Who,
+        reached: OnReached,
     },
+    /// Drops the sender at the deadline.
+    Sleep(BootTime, oneshot::Sender<()>),
 }
 
-/// Who waits for a token. Dropped, it is told that the caches here are behind.
+/// Called by the event loop when a token is reached, and dropped without a call if it is not.
+pub(crate) type OnReached = Box<dyn FnOnce() + Send>;
+
+/// A question for another peer.
 #[derive(Debug)]
-pub(crate) enum Who {
-    Caller(oneshot::Sender<()>),
-    Peer(Question),
+pub(crate) struct Ask {
+    /// This peer may ask itself, too.
+    pub(crate) to: PeerId,
+    pub(crate) namespace: Namespace,
+    pub(crate) question: Vec<u8>,
+    /// Dropped when there can't be an answer any more.
+    pub(crate) answer: oneshot::Sender<Vec<u8>>,
 }
 
-impl Who {
-    /// It is reached.
-    pub(super) fn tell(self) {
-        match self {
-            // It may have stopped waiting.
-            Self::Caller(caller) => drop(caller.send(())),
-            Self::Peer(question) => question.answer(REACHED.to_vec()),
-        }
-    }
+/// Which question of which process.
+pub(crate) type Of = (Origin, u64);
+
+/// A member, as far as it takes to know who can be named, and who can confirm.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KnownMember {
+    pub(crate) id: PeerId,
+    pub(crate) zone: Label,
+    pub(crate) is_own: bool,
+    /// Whether it is live, and another than this peer.
+    pub(crate) confirms: bool,
 }
 
 /// Where requests lie until the loop takes them.
@@ -224,16 +99,6 @@ pub(crate) struct TokenRequests {
     region: OnceLock<Label>,
     /// Where the loop is.
     home: Home,
-}
-
-/// A place among those who wait for acknowledgements.
-#[derive(Debug)]
-pub(super) struct AckPlace(pub(super) Arc<AckLog>);
-
-impl Drop for AckPlace {
-    fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Relaxed);
-    }
 }
 
 impl TokenRequests {
@@ -312,14 +177,11 @@ impl TokenRequests {
     }
 
     /// A place for somebody who will publish something and wait for acknowledgements of it.
-    ///
-    /// # Errors
-    /// [`AckError::TooMany`].
-    pub(super) fn place_for_ack(&self) -> Result<AckPlace, AckError> {
+    /// Returns `None` if [`ACKS_MAX`] callers are waiting already.
+    pub(super) fn place_for_ack(&self) -> Option<AckPlace> {
         let more = |acks| (acks < ACKS_MAX).then_some(acks + 1);
-        let taken = self.acks.waiting.fetch_update(Relaxed, Relaxed, more);
-        taken.map_err(|_| AckError::TooMany { max: ACKS_MAX })?;
-        Ok(AckPlace(Arc::clone(&self.acks)))
+        self.acks.waiting.fetch_update(Relaxed, Relaxed, more).ok()?;
+        Some(AckPlace(Arc::clone(&self.acks)))
     }
 
     /// What became of acknowledgements.
@@ -398,7 +260,7 @@ impl TokenRequests {
             });
         }
         let token = woken(token).await.map_err(|_| PublishError::Closed)?;
-        Ok(ConsistencyToken { region: self.region.get().cloned(), ..token })
+        Ok(token.issued_in(self.region.get().cloned()))
     }
 
     /// Ends after `time`, by the loop's clock: nobody here has a timer of his own. Never, where the loop
@@ -406,16 +268,11 @@ impl TokenRequests {
     pub(super) async fn sleep(&self, clock: &TimeSource, time: Duration) {
         let end = Duration::from_nanos(clock.now().as_nanos()) + time;
         let end = BootTime::from_nanos(u64::try_from(end.as_nanos()).unwrap_or(u64::MAX));
-        // Nobody's record has this number.
-        let never = (Origin { peer: PeerId(u64::MAX), boot: Boot(u64::MAX) }, Seq(u64::MAX));
-        let (caller, is_reached) = oneshot::channel();
-        let reached = Who::Caller(caller);
-        let request =
-            Request::Reach { token: ConsistencyToken::new([never]), deadline: end, reached };
-        if !self.ask(request) {
+        let (timer, elapsed) = oneshot::channel();
+        if !self.ask(Request::Sleep(end, timer)) {
             return std::future::pending().await;
         }
-        let _ = woken(is_reached).await; // it is not
+        let _ = woken(elapsed).await;
     }
 
     /// Waits until all of a token is applied here.
@@ -427,11 +284,12 @@ impl TokenRequests {
         token: &ConsistencyToken,
         deadline: BootTime,
     ) -> Result<(), Behind> {
-        if token.marks.is_empty() {
+        if token.marks().is_empty() {
             return Ok(());
         }
         let (caller, is_reached) = oneshot::channel();
-        let reached = Who::Caller(caller);
+        // The send fails if the caller has stopped waiting.
+        let reached = Box::new(move || caller.send(()).unwrap_or_default());
         if !self.ask(Request::Reach { token: token.clone(), deadline, reached }) {
             return Err(Behind);
         }
@@ -445,68 +303,11 @@ impl fmt::Debug for TokenRequests {
     }
 }
 
-impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Waits until this peer has applied the writes in `token`, then looks up `key`.
-    ///
-    /// This provides read-your-writes consistency: a returned value was not stored before the
-    /// token's write. `Ok(None)` is an ordinary miss, so load the value as usual.
-    ///
-    /// `patience` is the timeout, and is capped at one minute. A forged token can refer to writes
-    /// that never arrive and make the call wait for the whole timeout, so keep it short for tokens
-    /// from untrusted clients.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Behind`] if this peer does not catch up in time, which includes the case that the
-    /// writer crashed before any peer received the write. Also returns it immediately if 16,384
-    /// calls are already waiting. Read from the source in that case, because the cached value may
-    /// be older than the write.
-    pub async fn get_at_least(
-        &self,
-        key: impl AsRef<[u8]>,
-        token: &ConsistencyToken,
-        patience: Duration,
-    ) -> Result<Option<V>, Behind> {
-        let now = Duration::from_nanos(self.registry().time().now().as_nanos());
-        let deadline = now + patience.min(PATIENCE_MAX);
-        let deadline = BootTime::from_nanos(u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX));
-        self.token_requests().reach(token, deadline).await?;
-        Ok(self.get(key))
-    }
-
-    fn token_requests(&self) -> Arc<TokenRequests> {
-        Arc::clone(self.registry().token_requests())
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use weft_proto::id::{Boot, Seq};
 
     use super::*;
-
-    proptest! {
-        #[test]
-        fn tokens_survive_as_text(marks in prop::collection::vec(any::<[u64; 3]>(), 0..30), region in "[a-z0-9][a-z0-9-]{0,20}|") {
-            let mark = |[peer, boot, seq]: [u64; 3]| {
-                (Origin { peer: PeerId(peer), boot: Boot(boot) }, Seq(seq))
-            };
-            let region = (!region.is_empty()).then(|| Label::new(region).expect("a name"));
-            let token = ConsistencyToken { region, ..ConsistencyToken::new(marks.into_iter().map(mark)) };
-            prop_assert!(token.marks.len() <= TOKEN_MARKS_MAX);
-            let text = token.to_string();
-            prop_assert!(text.len() < 1_000 && text.is_ascii());
-            prop_assert_eq!(text.parse::<ConsistencyToken>(), Ok(token));
-        }
-
-        #[test]
-        fn other_text_is_refused(text in "\\PC{0,100}", digits in "[0-9a-f]{0,2000}") {
-            prop_assert!(text.parse::<ConsistencyToken>().is_err() || text == "w1-");
-            let marks = format!("{PREFIX}{digits}");
-            let whole = digits.len() % MARK_DIGITS == 0 && digits.len() <= MARK_DIGITS * TOKEN_MARKS_MAX;
-            prop_assert_eq!(marks.parse::<ConsistencyToken>().is_ok(), whole);
-        }
-    }
 
     #[tokio::test]
     async fn who_asks_a_loop_that_has_ended_is_told_and_so_is_who_waits() {

@@ -15,8 +15,10 @@ use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PAC
 use super::Mesh;
 use super::profile::Profile;
 use super::readiness::Readiness;
+use crate::cache::resume_from;
 use crate::net::{self, AdvertiseError};
 use crate::registry::Registry;
+use crate::replicated::Spaces;
 use crate::run::seeds::InvalidSeed;
 use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
 use crate::types::{Scope, Scopes};
@@ -445,18 +447,19 @@ impl MeshBuilder {
         };
         registry.scopes = Scopes::new(self.scopes.clone());
         let registry = Arc::new(registry);
+        let spaces = Spaces::new(Arc::clone(&registry));
         if self.standalone {
             let readiness = Readiness::default();
-            return Ok(Mesh::assemble(None, registry, hasher, cluster, profile, readiness));
+            return Ok(Mesh::assemble(None, spaces, hasher, cluster, profile, readiness));
         }
-        let resume = registry.resumption().resume_from(&self.resume, &hasher);
+        let resume = resume_from(registry.resumption(), &self.resume, &hasher);
         let min_members = self.min_members;
         let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
         let expects_peers = !settings.seeds.is_empty() || settings.multicast.is_some();
-        let running = Running::start(settings, Arc::clone(&registry)).await?;
+        let running = Running::start(settings, Arc::clone(&spaces)).await?;
         let readiness = Readiness::new(expects_peers, min_members);
-        Ok(Mesh::assemble(Some(running), registry, hasher, cluster, profile, readiness))
+        Ok(Mesh::assemble(Some(running), spaces, hasher, cluster, profile, readiness))
     }
 
     fn profile(&self) -> Result<Profile, StartError> {

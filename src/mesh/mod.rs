@@ -25,18 +25,18 @@ use self::readiness::Readiness;
 use crate::cache::{Cache, CacheBuilder};
 pub use crate::directory::InvalidFact;
 use crate::log;
-use crate::mailbox::{AckEvents, ConsistencyToken};
+use crate::mailbox::AckEvents;
 pub use crate::net::{AdvertiseError, BindError, MulticastError};
 use crate::ops::{
     AckError, Acked, Acks, Invalidate, Lease, Message, Missing, Named, Target, acks_of,
 };
 use crate::publish::{Membership, Publisher};
 use crate::registry::Registry;
-use crate::replicated::{ReplicatedBuilder, ReplicatedState};
+use crate::replicated::{ReplicatedBuilder, ReplicatedState, Spaces};
 pub use crate::run::seeds::{InvalidSeed, SeedSpec};
 use crate::run::{LOOP_FAILED, Running};
 pub use crate::run::{Multicast, StartError};
-use crate::types::{CacheError, Codec, PublishError, Scope};
+use crate::types::{CacheError, Codec, ConsistencyToken, PublishError, Scope};
 use crate::view::View;
 pub use crate::view::{
     Family, Flushes, HealthRules, HorizonPolicy, HorizonStatus, Member, MemberState, MetricKind,
@@ -88,6 +88,7 @@ struct Inner {
     cluster: ClusterName,
     hasher: KeyHasher,
     registry: Arc<Registry>,
+    spaces: Arc<Spaces>,
     publisher: Publisher,
     /// None in a standalone mesh.
     running: Option<Arc<Running>>,
@@ -143,7 +144,7 @@ impl Mesh {
 
     fn assemble(
         running: Option<Running>,
-        registry: Arc<Registry>,
+        spaces: Arc<Spaces>,
         hasher: KeyHasher,
         cluster: ClusterName,
         profile: Profile,
@@ -157,7 +158,8 @@ impl Mesh {
         let inner = Inner {
             cluster,
             hasher,
-            registry,
+            registry: Arc::clone(spaces.registry()),
+            spaces,
             publisher,
             running,
             started_at,
@@ -202,9 +204,8 @@ impl Mesh {
     where
         V: Clone + Send + Sync + 'static,
     {
-        let Inner { registry, publisher, .. } = &*self.inner;
-        let (registry, publisher) = (Arc::clone(registry), publisher.clone());
-        ReplicatedBuilder::new(namespace, Arc::new(codec), registry, publisher)
+        let Inner { spaces, publisher, .. } = &*self.inner;
+        ReplicatedBuilder::new(namespace, Arc::new(codec), Arc::clone(spaces), publisher.clone())
     }
 
     /// Invalidates `key` in `namespace` on every peer.
@@ -390,7 +391,7 @@ impl Mesh {
             conflicts: state.conflicts,
             ignored: state.ignored,
         };
-        self.inner.registry.held().into_iter().map(figures).collect()
+        self.inner.spaces.states().into_iter().map(figures).collect()
     }
 
     /// Returns the horizon, a freshness watermark that bounds how stale this peer's caches are.
@@ -549,6 +550,11 @@ impl Mesh {
     #[cfg(feature = "regions")]
     pub(crate) fn parts(&self) -> (&Arc<Registry>, &Publisher) {
         (&self.inner.registry, &self.inner.publisher)
+    }
+
+    #[cfg(feature = "regions")]
+    pub(crate) fn spaces(&self) -> &Arc<Spaces> {
+        &self.inner.spaces
     }
 
     fn view(&self) -> Option<Arc<View>> {

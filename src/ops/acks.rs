@@ -11,11 +11,13 @@ use std::time::Duration;
 use futures_util::future::{Either, poll_immediate, select};
 use thiserror::Error;
 use tokio::sync::oneshot;
-use weft_proto::id::{Label, PeerId, PeerName, Seq};
+use weft_proto::id::{Label, PeerName, Seq};
 use weft_proto::wire::note::{Priority, Targets};
 
 use super::invalidate::Refusal;
-use crate::mailbox::{AckPlace, AckResult, Request, TokenRequests};
+use crate::mailbox::{
+    ACKS_MAX, AckPlace, AckReport, AckRequest, AckResult, Request, TokenRequests, Wanted,
+};
 use crate::registry::Registry;
 use crate::types::PublishError;
 use weft_cache::TimeSource;
@@ -25,46 +27,6 @@ use weft_cache::sync::woken;
 const PATIENCE_DEFAULT: Duration = Duration::from_secs(30);
 /// Whatever the caller says.
 const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
-
-/// Who has to have confirmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
-    /// So many peers; `None` for every member that is live when the record is numbered.
-    pub(crate) peers: Option<usize>,
-    /// In so many zones.
-    pub(crate) zones: usize,
-}
-
-/// What the loop is asked.
-#[derive(Debug)]
-pub(crate) struct AckRequest {
-    /// When it is enough.
-    pub(crate) wanted: Wanted,
-    /// Who counts; all, if there are none.
-    pub(crate) targets: Option<Arc<Targets>>,
-    /// The record, by the boot and the number of its stream; `None` for the last that was queued.
-    pub(crate) record: Option<(u64, Seq)>,
-    /// With a high one, only what went ahead is waited for.
-    pub(crate) priority: Priority,
-    /// From when the record is numbered.
-    pub(crate) patience: Duration,
-    /// Whether the record itself asks for confirmations.
-    pub(crate) is_urgent: bool,
-    /// Dropped when there can't be an answer any more.
-    pub(crate) answer: oneshot::Sender<AckReport>,
-    /// Held until nobody waits.
-    pub(crate) place: AckPlace,
-}
-
-/// A member, as far as it takes to know who can be named, and who can confirm.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KnownMember {
-    pub(crate) id: PeerId,
-    pub(crate) zone: Label,
-    pub(crate) is_own: bool,
-    /// Whether it is live, and another than this peer.
-    pub(crate) confirms: bool,
-}
 
 /// Boxed: who waits for a round trip does not mind.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -198,7 +160,7 @@ impl<'a> Acked<'a> {
     }
 
     async fn run(self) -> Result<Acks, AckError> {
-        let place = self.check().and_then(|()| self.requests.place_for_ack());
+        let place = self.check().and_then(|()| reserve_slot(&self.requests));
         let place = place.inspect_err(|_| {
             self.refusal.set();
             self.requests.ack_log().count(AckResult::Refused);
@@ -242,7 +204,7 @@ pub(crate) async fn acks_of(
     boot: u64,
     seq: u64,
 ) -> Result<(Acks, Vec<Missing>), AckError> {
-    let place = requests.place_for_ack()?;
+    let place = reserve_slot(requests)?;
     let (answer, report) = oneshot::channel();
     // More than there can be, in no time: so the answer is who there is.
     let wanted = Wanted { peers: Some(usize::MAX), zones: 0 };
@@ -255,6 +217,10 @@ pub(crate) async fn acks_of(
         return Err(AckError::Interrupted);
     }
     Ok(woken(report).await.map_err(|_| AckError::Interrupted)?.told())
+}
+
+fn reserve_slot(mailbox: &TokenRequests) -> Result<AckPlace, AckError> {
+    mailbox.place_for_ack().ok_or(AckError::TooMany { max: ACKS_MAX })
 }
 
 impl<'a> IntoFuture for Acked<'a> {
@@ -274,18 +240,6 @@ impl fmt::Debug for Acked<'_> {
             .field("timeout", patience)
             .finish_non_exhaustive()
     }
-}
-
-/// What the loop answers.
-#[derive(Debug)]
-pub(crate) struct AckReport {
-    pub(crate) boot: u64,
-    pub(crate) seq: u64,
-    /// Names, zones, and after how long.
-    pub(crate) by: Vec<(PeerName, Label, Duration)>,
-    /// Names, and whether they are live.
-    pub(crate) missing: Vec<(PeerName, bool)>,
-    pub(crate) is_met: bool,
 }
 
 impl AckReport {

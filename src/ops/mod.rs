@@ -8,8 +8,8 @@ mod invalidate;
 mod lease;
 mod message;
 
+pub(crate) use self::acks::acks_of;
 pub use self::acks::{Ack, AckError, Acked, Acks, Missing};
-pub(crate) use self::acks::{AckReport, AckRequest, KnownMember, Wanted, acks_of};
 #[cfg(feature = "regions")]
 pub(crate) use self::forward::pass_on;
 pub use self::invalidate::Invalidate;

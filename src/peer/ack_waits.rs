@@ -16,8 +16,7 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::note::Targets;
 
-use crate::mailbox::{AckEvent, AckLog, AckPlace, AckResult};
-use crate::ops::{AckReport, AckRequest, Wanted};
+use crate::mailbox::{AckEvent, AckLog, AckPlace, AckReport, AckRequest, AckResult, Wanted};
 
 /// How often those are looked for who have stopped waiting.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -5,31 +5,27 @@
 //! the simulator tests the code that runs in production.
 
 mod ack_waits;
+mod apply;
 mod requests;
+mod token_waits;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_proto::event::{Arrival, Flush, FlushReason, Output, Via};
-use weft_proto::id::{KeyHash, KeyHasher, Namespace};
+use weft_proto::id::{KeyHasher, Namespace};
 use weft_proto::member::{MemberEvent, MemberState};
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::{Instant, Now};
-use weft_proto::wire::batch::{Records, Run};
-use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::note::Priority;
-use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
-use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use self::requests::Tokens;
-use crate::log;
-use crate::ops::KnownMember;
+use crate::mailbox::KnownMember;
 use crate::publish::{PublishQueue, WRITES_PATIENCE};
-use crate::registry::{AnyCache, Discovery, Invalidation, Registry};
-use crate::replicated::{Holder, Published};
-use crate::trace;
+use crate::registry::{Discovery, Registry};
+use crate::replicated::{Holder, Published, Spaces};
+use crate::rpc::serve_tokens;
 use weft_cache::BootTime;
 
 /// Receive calls in one turn and port, of up to 32 system buffers each: enough to drain a burst, few
@@ -103,10 +99,12 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn new(node: Node, registry: Arc<Registry>, queue: Arc<PublishQueue>) -> Self {
+    pub(crate) fn new(node: Node, spaces: &Arc<Spaces>, queue: Arc<PublishQueue>) -> Self {
+        let registry = Arc::clone(spaces.registry());
+        serve_tokens(registry.rpc(), registry.time());
         Self {
             hasher: node.config().cluster.key_hasher(),
-            holder: Holder::new(&registry),
+            holder: Holder::new(spaces),
             discovery: Discovery::default(),
             node,
             registry,
@@ -295,113 +293,6 @@ impl Peer {
         self.apply_arrivals(driver);
     }
 
-    fn apply_arrivals(&mut self, driver: &mut impl Driver) {
-        #[cfg(feature = "planted")]
-        if self.applies_late {
-            return;
-        }
-        self.apply_now(driver);
-    }
-
-    /// Applies what arrived together at once: the caches are told once for each stretch of one
-    /// namespace.
-    fn apply_now(&mut self, driver: &mut impl Driver) {
-        if self.arrivals.is_empty() {
-            return;
-        }
-        // First: who asks a cache for them must not find the old value behind it.
-        if !self.holder.is_idle() {
-            // Times to live count from this reading. An earlier one would end them early.
-            self.holder.applied(&self.node, &self.arrivals, driver.now());
-        }
-        let (own, zone) = (self.node.origin().peer, &self.node.config().zone);
-        let Self { registry, hasher, hashes, .. } = self;
-        let mut open: Option<(&str, Arc<dyn AnyCache>)> = None;
-        for arrival in &self.arrivals {
-            // A lease that was kept alive before this peer came may be over: the next keep-alive says more.
-            let is_past = self.node.is_past(arrival.origin, arrival.first);
-            let is_over = |text: &[u8]| is_past && LeaseRecord::only_keeps(text);
-            arrival.body.for_each_run(|Run { namespace, kind, records, note }| {
-                if kind == RecordKind::Message {
-                    return;
-                }
-                let targets = note.as_ref().and_then(|note| note.targets.as_ref());
-                let is_meant = targets.is_none_or(|targets| targets.include(own, zone));
-                // It may have been meant for the process before.
-                if !is_meant && !registry.resumption().is_awaited() {
-                    return;
-                }
-                if let Some(reason) = note.as_ref().and_then(|note| note.reason.clone()) {
-                    let (origin, first, kind) = (arrival.origin, arrival.first.0, kind.label());
-                    let namespace = namespace.to_owned();
-                    log::debug!(%origin, first, namespace, kind, %reason, "invalidated");
-                }
-                if let Some(trace) = note.as_ref().and_then(|note| note.trace) {
-                    trace::applied(trace, arrival.origin, namespace, kind);
-                }
-                let is_for_some = targets.is_some();
-                let (soft, group) = note.map_or((false, false), |note| (note.soft, note.group));
-                if open.as_ref().is_none_or(|(held, _)| *held != namespace) {
-                    drop_keys(open.take(), hashes);
-                    open = registry.cache_named(namespace).map(|cache| (namespace, cache));
-                }
-                let Some((_, cache)) = &open else {
-                    return registry.resumption().unheard_of(namespace);
-                };
-                if is_for_some {
-                    cache.drops_alone();
-                }
-                #[cfg(feature = "planted")]
-                if self.ignores_broad && kind != RecordKind::Key {
-                    return;
-                }
-                if kind == RecordKind::Key && !soft && !group {
-                    return records.hashes_into(hasher, hashes);
-                }
-                match (kind, &records) {
-                    (RecordKind::Value, Records::Texts(texts)) => {
-                        return drop_values(&**cache, texts, hasher, hashes);
-                    }
-                    (RecordKind::Push, Records::Texts(texts)) => {
-                        return take_pushes(cache, texts, hasher, hashes);
-                    }
-                    _ => {}
-                }
-                // In their order: what is made of a key's old value, after what comes now, would stay.
-                cache.apply(Invalidation::Keys(hashes));
-                hashes.clear();
-                match (kind, records) {
-                    (RecordKind::Key, records) => {
-                        records.hashes_into(hasher, hashes);
-                        if soft {
-                            cache.soften(Invalidation::Keys(hashes));
-                        } else {
-                            cache.apply(Invalidation::Group(hashes));
-                        }
-                        hashes.clear();
-                    }
-                    (RecordKind::Cascade, records) => {
-                        records.hashes_into(hasher, hashes);
-                        let keys = hashes.drain(..).map(KeyHash);
-                        keys.for_each(|hash| cache.apply_as(soft, Invalidation::Cascade(hash)));
-                    }
-                    (RecordKind::Namespace, _) | (_, Records::Hashes(_)) => {
-                        cache.apply_as(soft, Invalidation::ALL);
-                    }
-                    (_, Records::Texts(texts)) => {
-                        let texts = texts.iter();
-                        let texts =
-                            texts.filter(|text| kind != RecordKind::Lease || !is_over(text));
-                        texts.for_each(|text| cache.apply_text(soft, kind, text));
-                    }
-                }
-            });
-        }
-        drop_keys(open.take(), hashes);
-        driver.note(&self.node, Event::Applied(&self.arrivals));
-        self.arrivals.clear();
-    }
-
     /// Lets readers rely on what the node has proven. The driver's clock is the readers' own, so
     /// nothing is converted.
     fn advance_horizon(&mut self) {
@@ -413,51 +304,6 @@ impl Peer {
             resumption.caught_up();
         }
     }
-}
-
-/// Ends a stretch of one namespace: its cache, if there is one, drops what was gathered.
-fn drop_keys(open: Option<(&str, Arc<dyn AnyCache>)>, hashes: &mut Vec<u64>) {
-    if let Some((_, cache)) = open {
-        cache.apply(Invalidation::Keys(hashes));
-    }
-    hashes.clear();
-}
-
-/// Drops keys whose values the mesh holds.
-fn drop_values(cache: &dyn AnyCache, texts: &[Vec<u8>], hasher: &KeyHasher, hashes: &mut Vec<u64>) {
-    for text in texts {
-        match ValueRecord::read(text) {
-            Some(value) if value.change != ValueChange::Clear => {
-                hashes.push(hasher.hash(value.key).0);
-            }
-            _ => cache.apply(Invalidation::ALL),
-        }
-    }
-}
-
-/// Drops keys whose new values came with them, and gives the cache these.
-fn take_pushes(
-    cache: &Arc<dyn AnyCache>,
-    texts: &[Vec<u8>],
-    hasher: &KeyHasher,
-    hashes: &mut Vec<u64>,
-) {
-    // In their order: what was dropped before may have been stored anew.
-    cache.apply(Invalidation::Keys(hashes));
-    hashes.clear();
-    // Of a key that has changed more than once the newest will do, and has an older one to replace.
-    let mut newest: BTreeMap<&[u8], PushRecord<'_>> = BTreeMap::new();
-    for text in texts {
-        let Some(push) = PushRecord::read(text) else {
-            cache.apply(Invalidation::ALL);
-            continue;
-        };
-        let known = newest.entry(push.key).or_insert(push);
-        if known.version < push.version {
-            *known = push;
-        }
-    }
-    newest.into_values().for_each(|push| Arc::clone(cache).push(hasher.hash(push.key), &push));
 }
 
 /// Who could be named as a target, and who acknowledges what this peer publishes.

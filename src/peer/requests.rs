@@ -1,34 +1,36 @@
-//! Event-loop side of consistency tokens: issues tokens, and wakes readers once a token is reached.
+//! Serves the requests in the mailbox, once per iteration of the event loop.
 //!
-//! It also forwards acknowledgement requests to `ack_service` and peer RPCs to `questions`. The
-//! node's driver, either the event loop or the simulator, calls it once per iteration.
+//! A token or an acknowledgement covers every record that was queued before the request, so these
+//! requests wait here until those records have sequence numbers. Other requests go straight to
+//! their services.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use weft_proto::event::Marks;
 use weft_proto::id::{Origin, Seq};
 use weft_proto::node::Node;
-use weft_proto::stream::Advanced;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::note::Priority;
 
 use super::ack_waits::AckWaits;
-use crate::mailbox::{ConsistencyToken, Request, TOKEN_MARKS_MAX, TokenRequests, Who};
-use crate::ops::AckRequest;
+use super::token_waits::TokenWaits;
+use crate::mailbox::{ACKS_MAX, AckRequest, Request, TokenRequests};
 use crate::registry::Registry;
 use crate::rpc::Questions;
+use crate::types::{ConsistencyToken, TOKEN_MARKS_MAX};
 use weft_cache::BootTime;
 
-/// Callers who wait for a token's records to arrive. Beyond it they are told that they are behind.
-const WAITING_MAX: usize = 16_384;
+/// The number of sleepers at which cancelled ones are removed. Each of the others holds one of the
+/// [`ACKS_MAX`] acknowledgement slots, so a cleanup frees at least half.
+const SLEEPERS_MAX: usize = 2 * ACKS_MAX;
 /// Streams that moved within this time go into a token: what the writer may have seen, and others
 /// may not have yet.
 const SEEN_LATELY: Duration = Duration::from_secs(60);
 
 /// Requests that can't be answered yet.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Tokens {
     /// Records taken from the queue since the start, by priority.
     taken: [u64; Priority::COUNT],
@@ -42,14 +44,10 @@ pub(crate) struct Tokens {
     acks: AckWaits,
     questions: Questions,
     marks: Vec<oneshot::Sender<Option<Marks>>>,
-    /// Not looked at yet.
-    arrived: Vec<Waiter>,
-    /// Each under one mark that it lacks. Tokens are text from clients, so what they cost must not
-    /// depend on how many wait, but on how many lack what has just been applied.
-    waiting: BTreeMap<Place, Waiter>,
-    deadlines: BTreeSet<(BootTime, Place)>,
-    /// Tells apart those who lack the same. Also: how often anybody was looked at.
-    places: u64,
+    token_waits: TokenWaits,
+    /// Sleeping callers by deadline, then in order of arrival.
+    sleepers: BTreeMap<(BootTime, u64), oneshot::Sender<()>>,
+    sleeps_started: u64,
 }
 
 /// Those who ask for what is queued with one priority, and before it. The first `ready` of them are answered
@@ -88,16 +86,6 @@ enum Asked {
     Acks(AckRequest),
 }
 
-/// The mark that a waiter lacks, and a number of its own.
-type Place = (Origin, Seq, u64);
-
-#[derive(Debug)]
-struct Waiter {
-    token: ConsistencyToken,
-    deadline: BootTime,
-    reached: Who,
-}
-
 impl Tokens {
     /// A record was taken from the queue, which gets so many numbers.
     pub(crate) fn took(&mut self, priority: Priority, numbers: usize) {
@@ -134,8 +122,8 @@ impl Tokens {
     /// Whether nobody waits for anything.
     pub(crate) fn is_idle(&self) -> bool {
         self.asked.iter().all(|asked| asked.all.is_empty())
-            && self.arrived.is_empty()
-            && self.waiting.is_empty()
+            && self.token_waits.is_idle()
+            && self.sleepers.is_empty()
             && self.marks.is_empty()
             && self.acks.is_idle()
     }
@@ -174,10 +162,9 @@ impl Tokens {
                     self.asked[request.priority as usize].all.push((mark, Asked::Acks(request)));
                 }
                 Request::Reach { token, deadline, reached } => {
-                    if self.waiting.len() + self.arrived.len() < WAITING_MAX {
-                        self.arrived.push(Waiter { token, deadline, reached });
-                    }
+                    self.token_waits.add(token, deadline, reached);
                 }
+                Request::Sleep(deadline, timer) => self.sleep(deadline, timer),
             }
         }
         self.mark_ready();
@@ -185,7 +172,7 @@ impl Tokens {
 
     /// Goes on with questions to other peers, and from them. To be called before packets are sent.
     pub(crate) fn drive_questions(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
-        self.questions.drive(node, registry, now);
+        self.questions.drive(node, registry.rpc(), now);
     }
 
     /// A member says something. Returns false if that is not about questions.
@@ -196,7 +183,7 @@ impl Tokens {
         said: (Origin, &[u8]),
         now: Instant,
     ) -> bool {
-        self.questions.heard(node, registry, said, now)
+        self.questions.heard(node, registry.rpc(), said, now)
     }
 
     /// Answers what can be answered. To be called when the node has numbered what it took, and its
@@ -238,57 +225,28 @@ impl Tokens {
             let _ = answer.send(node.marks_to_resume());
         }
         self.acks.serve(node, now);
-        match node.take_advanced() {
-            Advanced::Some(origins) => {
-                for origin in origins {
-                    let applied = node.applied_of(origin);
-                    let there = (origin, Seq(0), 0)..=(origin, applied, u64::MAX);
-                    while let Some((&place, _)) = self.waiting.range(there.clone()).next() {
-                        let waiter = self.remove(place);
-                        self.arrived.extend(waiter);
-                    }
-                }
-            }
-            Advanced::All => {
-                self.deadlines.clear();
-                self.arrived.extend(std::mem::take(&mut self.waiting).into_values());
-            }
-        }
-        for waiter in std::mem::take(&mut self.arrived) {
-            self.look(node, waiter);
-        }
-        let moment = BootTime::from_nanos(now.at.as_nanos());
-        while let Some(&(deadline, place)) = self.deadlines.first()
-            && deadline <= moment
+        self.token_waits.serve(node, now);
+        while let Some(sleeper) = self.sleepers.first_entry()
+            && sleeper.key().0.as_nanos() <= now.at.as_nanos()
         {
-            drop(self.remove(place));
+            sleeper.remove();
         }
     }
 
-    /// Tells a waiter that it is as far, or lets it wait for a mark that it lacks.
-    fn look(&mut self, node: &Node, waiter: Waiter) {
-        self.places += 1;
-        let mut marks = waiter.token.marks().iter();
-        match marks.find(|&&(origin, seq)| node.applied_of(origin) < seq) {
-            Some(&(origin, seq)) => {
-                let place = (origin, seq, self.places);
-                self.deadlines.insert((waiter.deadline, place));
-                self.waiting.insert(place, waiter);
-            }
-            None => waiter.reached.tell(),
+    fn sleep(&mut self, deadline: BootTime, timer: oneshot::Sender<()>) {
+        if self.sleepers.len() >= SLEEPERS_MAX {
+            self.sleepers.retain(|_, timer| !timer.is_closed());
         }
-    }
-
-    fn remove(&mut self, place: Place) -> Option<Waiter> {
-        let waiter = self.waiting.remove(&place)?;
-        self.deadlines.remove(&(waiter.deadline, place));
-        Some(waiter)
+        self.sleeps_started += 1;
+        self.sleepers.insert((deadline, self.sleeps_started), timer);
     }
 
     /// When somebody's patience ends.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let token = self.deadlines.first().map(|(first, _)| Instant::from_nanos(first.as_nanos()));
-        [token, self.acks.deadline(), self.questions.deadline()].into_iter().flatten().min()
+        let sleeper = self.sleepers.keys().next().map(|(at, _)| Instant::from_nanos(at.as_nanos()));
+        let due =
+            [self.token_waits.deadline(), sleeper, self.acks.deadline(), self.questions.deadline()];
+        due.into_iter().flatten().min()
     }
 }
 
@@ -307,78 +265,4 @@ fn token_of(node: &Node, now: Now) -> ConsistencyToken {
 /// What the caches here reflect. What is forgotten is applied wherever anybody lives.
 fn whole_token_of(node: &Node) -> ConsistencyToken {
     ConsistencyToken::whole(node.greatest_applied().collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use weft_proto::event::NodeConfig;
-    use weft_proto::id::{Boot, ClusterName, KeyHash, Namespace, PeerId, PeerName};
-    use weft_proto::time::Wall;
-    use weft_proto::wire::record::Record;
-
-    use super::*;
-
-    /// More than anybody honest.
-    const FORGED: u64 = 10_000;
-
-    fn node(now: Now) -> Node {
-        let (cluster, name) = (ClusterName::new("test").unwrap(), PeerName::new("a").unwrap());
-        Node::new(NodeConfig::new(cluster, name, ([127, 0, 0, 1], 1).into(), Boot(1)), now)
-    }
-
-    /// Issues one record.
-    fn publish(node: &mut Node, now: Now) {
-        let users = Namespace::new("users").unwrap();
-        node.publish(now, &Record::key(&users, KeyHash(7)));
-        while node.poll_transmit(now, &mut Vec::new()).is_some() {}
-        while node.poll_output().is_some() {}
-    }
-
-    #[test]
-    fn tokens_that_never_come_true_are_not_looked_at_again() {
-        let at = |nanos| Now { at: Instant::from_nanos(nanos), wall: Wall::from_micros(1) };
-        let mut node = node(at(1));
-        let own = node.origin();
-        let (requests, mut tokens) = (TokenRequests::new(), Tokens::default());
-        requests.open(Box::new(|| {}));
-        let ask = |tokens: &mut Tokens, marks: Vec<(Origin, Seq)>, deadline| {
-            let (reached, is_reached) = oneshot::channel();
-            let deadline = BootTime::from_nanos(deadline);
-            assert!(requests.ask(Request::Reach {
-                token: ConsistencyToken::new(marks),
-                deadline,
-                reached: Who::Caller(reached)
-            }));
-            tokens.accept(&requests, || [0, 0]);
-            is_reached
-        };
-        let mut forged: Vec<_> = (0..FORGED)
-            .map(|number| {
-                // Some name streams that are there, some do not.
-                let peer = if number % 2 == 0 { own.peer } else { PeerId(number) };
-                let mark = (Origin { peer, ..own }, Seq(u64::MAX));
-                ask(&mut tokens, vec![(own, Seq(0)), mark], 1_000 + number)
-            })
-            .collect();
-        let mut honest = ask(&mut tokens, vec![(own, Seq(2)), (own, Seq(1))], 1_000_000);
-        tokens.serve(&mut node, at(2));
-        let looks = tokens.places;
-        for _ in 0..2 {
-            assert!(honest.try_recv().is_err());
-            publish(&mut node, at(3));
-            tokens.serve(&mut node, at(3));
-        }
-        assert_eq!(honest.try_recv(), Ok(()));
-        assert!(tokens.places <= looks + 2, "who lacks something else is left alone");
-
-        assert_eq!(tokens.deadline(), Some(Instant::from_nanos(1_000)));
-        tokens.serve(&mut node, at(1_000 + FORGED / 2 - 1));
-        let is_behind = |waits: &mut oneshot::Receiver<()>| {
-            waits.try_recv() == Err(oneshot::error::TryRecvError::Closed)
-        };
-        let behind = forged.iter_mut().map(is_behind).filter(|is_behind| *is_behind).count();
-        assert_eq!(behind as u64, FORGED / 2);
-        tokens.serve(&mut node, at(1_000 + FORGED));
-        assert!(tokens.is_idle() && forged.iter_mut().all(is_behind));
-    }
 }

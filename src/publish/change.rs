@@ -5,24 +5,11 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::replicated::{Entry, Map, print_of};
-
 /// What a write expects to find of a key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
-    hashes: (u64, u64),
-    print: u64,
-}
-
-impl Expected {
-    /// These entries, which are all with these hashes.
-    pub(crate) fn of(hashes: (u64, u64), entries: &[Entry]) -> Self {
-        Self { hashes, print: print_of(entries) }
-    }
-
-    pub(crate) fn holds(&self, map: &Map, key: &[u8], now: u64) -> bool {
-        print_of(&map.all(self.hashes, key, now)) == self.print
-    }
+    pub(crate) hashes: (u64, u64),
+    pub(crate) print: u64,
 }
 
 /// What became of a write.

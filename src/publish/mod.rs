@@ -10,8 +10,7 @@ mod queue;
 pub(crate) use self::change::{Change, Changed, Expected};
 pub use self::entry_options::EntryOptions;
 pub(crate) use self::publisher::{Membership, Publisher};
-pub use self::publishing::{Call, Portion, Publishing};
-pub use self::queue::Room;
-pub(crate) use self::queue::{
-    Closed, Outgoing, Place, PublishQueue, Slots, TryReserveError, WRITES_PATIENCE,
-};
+pub use self::publishing::Publishing;
+pub(crate) use self::publishing::{Call, Portion};
+pub(crate) use self::queue::Room;
+pub(crate) use self::queue::{Outgoing, Place, PublishQueue, Slots, WRITES_PATIENCE};

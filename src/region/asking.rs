@@ -20,10 +20,10 @@ use super::freshness::{Claims, Freshness};
 use super::known::{Known, LiveGateway, NAMESPACE};
 use super::progress::Inquiry;
 use crate::cache::CacheBuilder;
-use crate::mailbox::{Behind, ConsistencyToken};
 use crate::mesh::Mesh;
 use crate::replicated::ReplicatedError;
 use crate::rpc::ask;
+use crate::types::{Behind, ConsistencyToken};
 use crate::view::MemberState;
 
 /// How often gateways are asked.
@@ -146,7 +146,8 @@ async fn ask_peer<A: for<'a> Deserialize<'a>>(
     asks: &Asks<'_>,
 ) -> Option<A> {
     let question = postcard::to_allocvec(asks).ok()?;
-    postcard::from_bytes(&ask(mesh.parts().0, to, NAMESPACE, question).await?).ok()?
+    postcard::from_bytes(&ask(mesh.parts().0.token_requests(), to, NAMESPACE, question).await?)
+        .ok()?
 }
 
 impl Regions {

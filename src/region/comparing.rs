@@ -41,7 +41,7 @@ pub(crate) enum Compared {
 impl Importer {
     /// Records in `gaps` that the import continues from a cursor instead of starting with a flush.
     pub(crate) fn resume(&self, gaps: &Gaps) {
-        gaps.resume(self.registry.time().now(), &self.carried.replicated(&self.registry));
+        gaps.resume(self.registry.time().now(), &self.carried.replicated(&self.spaces));
     }
 
     /// Records in `gaps` what a frame reveals about missing values.
@@ -55,7 +55,7 @@ impl Importer {
             Frame::Records(said)
                 if said.kind == RecordKind::Value as u8 && self.carried.has(said.namespace) =>
             {
-                gaps.values_arrived(said.namespace, is_replicated(&self.registry, said.namespace));
+                gaps.values_arrived(said.namespace, is_replicated(&self.spaces, said.namespace));
             }
             &Frame::Fresh { said, age, region: None, .. } => {
                 gaps.remote_caught_up(moment_of((said, age), self.registry.time().now()));
@@ -66,7 +66,7 @@ impl Importer {
 
     /// Records that a flush has replaced records of a namespace, which may have included values.
     pub(super) fn note_flush(&self, gaps: &Gaps, name: &str) {
-        if is_replicated(&self.registry, name) {
+        if is_replicated(&self.spaces, name) {
             gaps.open(name);
         } else {
             // The round is retried, in case the application opens the namespace later.
@@ -94,9 +94,9 @@ impl Importer {
         name: &str,
         other: &mut impl OtherSide,
     ) -> Result<Compared, NotTaken> {
-        let Self { registry, publisher, carried, .. } = self;
+        let Self { spaces, publisher, carried, .. } = self;
         let Some(mut comparing) =
-            Comparing::begin(registry, publisher, name, carried.version_max).await
+            Comparing::begin(spaces, publisher, name, carried.version_max).await
         else {
             return Ok(Compared::NotHeld);
         };

@@ -16,8 +16,7 @@ use weft_proto::wire::record::split_message;
 use super::frame::{Frame, Frames, Records};
 use super::values::{Told, Values};
 use super::{Carried, only_drops};
-use crate::registry::Registry;
-use crate::replicated::with_remaining_ttl;
+use crate::replicated::{Spaces, with_remaining_ttl};
 use crate::watch::{AppliedBatch, AppliedRun, Part, RecordKind, Watch};
 
 /// Frames are sent when so much waits, or nothing more is there.
@@ -165,7 +164,7 @@ pub(crate) struct Exporter {
     others: BTreeSet<String>,
     values: Values,
     /// Has this gateway's replicas, which know when each value expires.
-    registry: Arc<Registry>,
+    spaces: Arc<Spaces>,
     /// Namespaces whose values are to be compared.
     lacks: BTreeSet<Arc<str>>,
     /// Records, since the beginning.
@@ -177,7 +176,7 @@ pub(crate) struct Exporter {
 impl Exporter {
     /// To a region, and of `others` too; `is_new` if that knows nothing of this one.
     pub(crate) fn new(
-        registry: Arc<Registry>,
+        spaces: Arc<Spaces>,
         to: Label,
         others: BTreeSet<String>,
         is_new: bool,
@@ -192,7 +191,7 @@ impl Exporter {
             to,
             others,
             values: Values::default(),
-            registry,
+            spaces,
             lacks: BTreeSet::new(),
             records: 0,
             #[cfg(feature = "planted")]
@@ -387,7 +386,7 @@ impl Exporter {
                     let record = (origin, batch.first_seq + at as u64);
                     match self.values.tell(&applied.namespace, record, text) {
                         Told::Text(text) => with_remaining_ttl(
-                            &self.registry,
+                            &self.spaces,
                             &carried.hasher,
                             &applied.namespace,
                             text,

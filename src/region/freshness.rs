@@ -16,9 +16,8 @@ use serde::{Deserialize, Serialize};
 use weft_cache::BootTime;
 use weft_proto::id::{Label, Origin, Seq};
 
-use crate::mailbox::ConsistencyToken;
 use crate::registry::Registry;
-use crate::types::PublishError;
+use crate::types::{ConsistencyToken, PublishError};
 
 /// Answers that wait for this peer's own horizon.
 const CLAIMS_MAX: usize = 1_024;

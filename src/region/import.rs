@@ -25,12 +25,11 @@ use super::freshness::{Carriers, Freshness, Moments};
 use super::gaps::Gaps;
 use super::known::Known;
 use super::{Carried, only_drops};
-use crate::mailbox::ConsistencyToken;
 use crate::ops::pass_on;
 use crate::publish::{Outgoing, Publisher};
 use crate::registry::Registry;
-use crate::replicated::ReplicatedError;
-use crate::types::PublishError;
+use crate::replicated::{ReplicatedError, Spaces};
+use crate::types::{ConsistencyToken, PublishError};
 
 /// How long it may take until what an earlier importer had published is applied here.
 const CATCHES_UP: Duration = Duration::from_secs(1);
@@ -243,6 +242,7 @@ impl Positions {
 #[derive(Clone)]
 pub(crate) struct Importer {
     pub(crate) registry: Arc<Registry>,
+    pub(crate) spaces: Arc<Spaces>,
     pub(crate) publisher: Publisher,
     /// What the gateways of this region know of others.
     pub(crate) known: Known,

@@ -13,11 +13,9 @@ use weft_proto::id::{Label, PeerId, PeerName};
 use weft_proto::rng::mix;
 
 use super::routes::{Path, routes};
-use crate::cache::Figure;
-use crate::loading::Asked;
 use crate::mesh::Mesh;
 use crate::replicated::{Replicated, ReplicatedError};
-use crate::types::Raw;
+use crate::types::{Figure, Raw};
 use crate::view::MemberState;
 
 /// The namespace that holds it.
@@ -70,11 +68,6 @@ impl Known {
     #[cfg(feature = "planted")]
     pub(crate) const fn of(held: Replicated<Vec<u8>>) -> Self {
         Self(held)
-    }
-
-    /// Questions for gateways.
-    pub(super) fn questions(&self) -> Asked {
-        self.0.questions()
     }
 
     pub(super) fn show_figures(&self, figures: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {

@@ -49,8 +49,7 @@ use weft_proto::id::{KeyHasher, Label};
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::VERSION_MAX;
 
-use crate::registry::Registry;
-use crate::replicated::is_replicated;
+use crate::replicated::{Spaces, is_replicated};
 use crate::watch::Cursor;
 
 pub(crate) use self::asking::any_asks;
@@ -104,8 +103,8 @@ impl Carried {
     }
 
     /// Returns the carried namespaces that this peer replicates.
-    fn replicated(&self, registry: &Registry) -> Vec<&str> {
-        self.names.iter().map(String::as_str).filter(|name| is_replicated(registry, name)).collect()
+    fn replicated(&self, spaces: &Spaces) -> Vec<&str> {
+        self.names.iter().map(String::as_str).filter(|name| is_replicated(spaces, name)).collect()
     }
 
     /// A cursor, and whose it is: of a gateway that carries just these. One that carried less has passed over the rest.

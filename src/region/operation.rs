@@ -18,11 +18,10 @@ use weft_proto::id::{Label, PeerName};
 
 use super::asking::{ASK_EVERY, Asks, Regions};
 use super::progress::{Inquiry, Progress, Stage, first};
-use crate::mailbox::ConsistencyToken;
 use crate::mesh::Mesh;
 use crate::ops::{Invalidate, Refusal};
 use crate::rpc::has_reached;
-use crate::types::PublishError;
+use crate::types::{ConsistencyToken, PublishError};
 use crate::view::OperationStats;
 
 /// Unless the caller says otherwise: for an invalidation, and for anything, which may be long values.
@@ -244,8 +243,9 @@ impl Regions {
     }
 
     async fn is_exported(&self, id: &ConsistencyToken) -> bool {
-        let has =
-            |peer| async move { has_reached(self.mesh.parts().0, peer, id).await.then_some(()) };
+        let has = |peer| async move {
+            has_reached(self.mesh.parts().0.token_requests(), peer, id).await.then_some(())
+        };
         first(self.gateways().map(has).collect()).await.is_some()
     }
 

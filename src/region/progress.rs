@@ -13,7 +13,8 @@ use thiserror::Error;
 use weft_proto::id::PeerId;
 
 use super::import::Importer;
-use crate::rpc::{has_reached, has_values};
+use crate::replicated::has_values;
+use crate::rpc::has_reached;
 use crate::types::PublishError;
 
 /// Peers that are asked at a time: their answers fit into any socket buffer.
@@ -115,12 +116,12 @@ impl Importer {
         let token = self.number_all().await?;
         #[cfg(feature = "planted")]
         let token = if self.planted.unasked { Default::default() } else { token };
-        let mut replicated = self.carried.replicated(&self.registry);
+        let mut replicated = self.carried.replicated(&self.spaces);
         replicated.retain(|name| namespace.is_none_or(|only| only == *name));
         let (registry, token, replicated) = (&self.registry, &token, &replicated);
         let lags = |peer| async move {
-            let has_all = has_reached(registry, peer, token).await
-                && has_values(registry, peer, replicated).await;
+            let has_all = has_reached(registry.token_requests(), peer, token).await
+                && has_values(registry.token_requests(), peer, replicated).await;
             (!has_all).then_some(peer)
         };
         let answers = stream::iter(peers).map(lags).buffer_unordered(ASKED_AT_ONCE);

@@ -10,10 +10,16 @@
 //! No application code runs under it. No cache is dropped under it, because dropping a cache takes
 //! the lock.
 
+mod any_cache;
 mod discovery;
 mod housekeeper;
+mod namespace;
+mod resumption;
 
+pub(crate) use self::any_cache::{AnyCache, Changing, Invalidation, OwnChange};
 pub(crate) use self::discovery::Discovery;
+pub(crate) use self::namespace::Space;
+pub(crate) use self::resumption::{Resumption, State};
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -28,224 +34,21 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Wea
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use weft_proto::id::{KeyHash, Namespace};
+use weft_proto::id::Namespace;
 use weft_proto::shards::{ShardSet, Touched};
-use weft_proto::wire::lease::LeaseRecord;
-use weft_proto::wire::push::PushRecord;
-use weft_proto::wire::record::RecordKind;
 
 use self::discovery::Discovered;
 use self::housekeeper::Housekeeper;
-use crate::cache::{Figure, GroupKey, Resumption};
 use crate::mailbox::TokenRequests;
-use crate::publish::Outgoing;
-use crate::replicated::{ReplicatedState, Spaces};
-use crate::rpc::Question;
-use crate::types::{CacheError, NAMESPACES_MAX, NamespaceError, Scopes};
+use crate::rpc::Handlers;
+use crate::types::{CacheError, Figure, NAMESPACES_MAX, NamespaceError, Scopes};
 use weft_cache::sync::{DECODES, ask_again_for_threads, drops_state};
-use weft_cache::{CacheStats, Horizon, LeaseRefused, NoMemory, Pattern, TimeSource};
+use weft_cache::{CacheStats, Horizon, NoMemory, TimeSource};
 
 /// A thread that is later than this may be gone.
 const LATE_MIN: Duration = Duration::from_secs(1);
 /// And with this an operator should know: nothing that the threads do takes so long by itself.
 const LATE_WARNED: Duration = Duration::from_secs(10);
-
-/// Which entries of a cache are dropped. Loads and writes of them that are under way are not stored.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Invalidation<'a> {
-    /// Those with one of these key hashes.
-    Keys(&'a [u64]),
-    /// Those that were stored with this tag.
-    Tag(&'a [u8]),
-    /// That with this key hash, and then those that were stored as depending on its key.
-    Cascade(KeyHash),
-    /// Those that hang on this lease, which is over.
-    Lease(&'a [u8]),
-    /// Those whose keys begin with these bytes.
-    Prefix(&'a [u8]),
-    /// As `Keys`, for the keys of a group: who looks several up finds all of them, or none.
-    Group(&'a [u64]),
-    /// Those whose keys it matches.
-    Pattern(&'a Pattern),
-    /// Those whose key hash falls into one of these shards.
-    Shards(&'a ShardSet),
-}
-
-impl Invalidation<'_> {
-    /// Everything.
-    pub(crate) const ALL: Self = Self::Shards(&ShardSet::ALL);
-}
-
-/// A cache of any type, as the loop sees it.
-pub(crate) trait AnyCache: Any + Send + Sync {
-    /// Asks for the memory that removing this hash will need, without waiting for it.
-    fn prefetch(&self, hash: KeyHash);
-    /// Drops what is named.
-    fn apply(&self, invalidation: Invalidation<'_>);
-    /// Marks what is named as stale; drops it where the cache keeps nothing stale.
-    fn soften(&self, invalidation: Invalidation<'_>);
-    /// Another peer has changed a key, and its new value came with that.
-    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>);
-    /// What is dropped next may stay at other peers.
-    fn drops_alone(&self);
-    /// A change is applied here, and its record is not queued yet. Returns whether the end of that is to be told.
-    fn begin_change(&self) -> bool;
-    /// It is.
-    fn end_change(&self);
-    /// Another peer has a question. Whoever is to answer it gets it; dropped, nobody does.
-    fn asked(&self, question: Question);
-    /// Keeps a lease alive: see `Store::keep_lease`.
-    fn keep_lease(&self, name: &[u8], lifetime: Option<Duration>)
-    -> Result<Duration, LeaseRefused>;
-    /// Ends all leases: see `Store::end_leases`.
-    fn end_leases(&self);
-    /// Whether writes of a key alone are published.
-    fn publishes(&self, key: &[u8]) -> bool;
-    /// Counts one more handle, unless the last is gone. It is made with one.
-    fn add_handle(&self) -> bool;
-    /// Counts one less.
-    fn drop_handle(&self);
-    /// Does what is due, about a millisecond's work at most. Returns when to come again.
-    fn housekeep(&self) -> Duration;
-    /// See [`CacheStats`].
-    fn stats(&self) -> CacheStats;
-    /// What whoever builds on the cache has to show.
-    fn figures(&self) -> Vec<Figure>;
-    /// The type of its values, for messages.
-    fn value_type(&self) -> &'static str;
-    /// Whether other peers have nothing to do with it.
-    fn is_local(&self) -> bool;
-}
-
-impl dyn AnyCache {
-    /// Applies an invalidation, soft or hard.
-    pub(crate) fn apply_as(&self, soft: bool, invalidation: Invalidation<'_>) {
-        if soft {
-            self.soften(invalidation);
-        } else {
-            self.apply(invalidation);
-        }
-    }
-
-    /// Does what another peer's record says, which is not about one key. Drops everything, where its text means
-    /// nothing to this version.
-    pub(crate) fn apply_text(&self, soft: bool, kind: RecordKind, text: &[u8]) {
-        let invalidation = match kind {
-            RecordKind::Tag => Invalidation::Tag(text),
-            RecordKind::Prefix => Invalidation::Prefix(text),
-            RecordKind::Pattern => match Pattern::new(text) {
-                Ok(pattern) => return self.apply_as(soft, Invalidation::Pattern(&pattern)),
-                Err(_) => Invalidation::ALL,
-            },
-            RecordKind::Message => return,
-            RecordKind::Lease => match LeaseRecord::read(text) {
-                Some(LeaseRecord { lifetime_ms: 0, name }) => Invalidation::Lease(name),
-                Some(LeaseRecord { lifetime_ms, name }) => {
-                    // Where there is no room it is counted, and what is to hang on it is refused.
-                    let lifetime = Duration::from_millis(lifetime_ms.into());
-                    let _ = self.keep_lease(name, Some(lifetime));
-                    return;
-                }
-                None => Invalidation::ALL,
-            },
-            // What is said of keys and values comes by their hashes.
-            RecordKind::Key
-            | RecordKind::Cascade
-            | RecordKind::Namespace
-            | RecordKind::Value
-            | RecordKind::Push => Invalidation::ALL,
-        };
-        self.apply_as(soft, invalidation);
-    }
-}
-
-/// A change of a cache, from before it is applied here until its record is queued: no token covers it meanwhile.
-pub(super) struct Changing<'a>(Option<&'a dyn AnyCache>);
-
-impl<'a> Changing<'a> {
-    pub(super) fn begin(cache: &'a dyn AnyCache) -> Self {
-        Self(cache.begin_change().then_some(cache))
-    }
-}
-
-/// The same, where the cache can't be borrowed for so long.
-pub(super) struct OwnChange(Option<Arc<dyn AnyCache>>);
-
-impl OwnChange {
-    pub(super) fn begin(cache: &Arc<impl AnyCache>) -> Self {
-        Self(cache.begin_change().then(|| Arc::clone(cache) as Arc<dyn AnyCache>))
-    }
-}
-
-impl Drop for OwnChange {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|cache| cache.end_change());
-    }
-}
-
-impl Drop for Changing<'_> {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|cache| cache.end_change());
-    }
-}
-
-/// A namespace that can be published under.
-#[derive(Clone, Debug)]
-pub(crate) struct Space {
-    pub(super) name: Namespace,
-    /// Whether its records carry keys, not just hashes.
-    carries_keys: bool,
-    /// Whether the cache of this name is this process's alone.
-    pub(super) is_local: bool,
-}
-
-impl Space {
-    /// # Errors
-    /// When the name is not valid.
-    pub(super) fn new(
-        name: &str,
-        carries_keys: bool,
-        is_local: bool,
-    ) -> Result<Self, NamespaceError> {
-        Ok(Self { name: Namespace::new(name)?, carries_keys, is_local })
-    }
-
-    /// The record that invalidates a key.
-    pub(super) fn record(&self, hash: KeyHash, key: &[u8]) -> Outgoing {
-        let (kind, namespace, text) = (RecordKind::Key, self.name.clone(), self.text(key));
-        Outgoing { kind, namespace, hash, text, note: None, others: Box::default(), change: None }
-    }
-
-    /// The record that says what a key has now.
-    pub(super) fn push_record(&self, hash: KeyHash, text: Vec<u8>) -> Outgoing {
-        Outgoing { kind: RecordKind::Push, text: Some(text.into()), ..self.record(hash, &[]) }
-    }
-
-    /// The record that invalidates a group of keys, at least one.
-    pub(super) fn group_record(&self, keys: &[GroupKey]) -> Outgoing {
-        let (first, others) = keys.split_first().expect("invariant: a group has keys");
-        let others = others.iter().map(|(hash, key)| (*hash, self.text(key))).collect();
-        Outgoing { others, ..self.record(first.0, &first.1) }
-    }
-
-    fn text(&self, key: &[u8]) -> Option<Box<[u8]>> {
-        self.carries_keys.then(|| key.into())
-    }
-
-    /// A record that invalidates more than keys: what `text` names, or everything.
-    pub(super) fn broad_record(&self, kind: RecordKind, text: Option<&[u8]>) -> Outgoing {
-        let (namespace, text) = (self.name.clone(), text.map(Box::from));
-        Outgoing {
-            kind,
-            namespace,
-            hash: KeyHash(0),
-            text,
-            note: None,
-            others: Box::default(),
-            change: None,
-        }
-    }
-}
 
 /// A cache, and how its namespace is published.
 struct Row {
@@ -270,7 +73,7 @@ pub(crate) struct Registry {
     stopped: AtomicBool,
     horizon: Arc<Horizon>,
     token_requests: Arc<TokenRequests>,
-    spaces: Arc<Spaces>,
+    rpc: Arc<Handlers>,
     /// To which other regions changes go.
     pub(crate) scopes: Scopes,
     /// Whether the member list may be incomplete.
@@ -290,12 +93,13 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(horizon: Horizon) -> Self {
+        let token_requests = Arc::new(TokenRequests::new());
         Self {
             table: RwLock::default(),
             stopped: AtomicBool::new(false),
             horizon: Arc::new(horizon),
-            token_requests: Arc::new(TokenRequests::new()),
-            spaces: Arc::default(),
+            rpc: Arc::new(Handlers::new(Arc::clone(&token_requests))),
+            token_requests,
             scopes: Scopes::default(),
             discovered: ArcSwap::default(),
             gateway_warnings: ArcSwap::default(),
@@ -355,19 +159,13 @@ impl Registry {
         &self.token_requests
     }
 
+    pub(crate) const fn rpc(&self) -> &Arc<Handlers> {
+        &self.rpc
+    }
+
     /// What the caches know of an earlier process.
     pub(crate) const fn resumption(&self) -> &Resumption {
         &self.resumption
-    }
-
-    /// The namespaces whose values the mesh holds.
-    pub(super) const fn spaces(&self) -> &Arc<Spaces> {
-        &self.spaces
-    }
-
-    /// How each of them stands.
-    pub(crate) fn held(&self) -> Vec<(String, ReplicatedState)> {
-        self.spaces.states()
     }
 
     /// There is something to do in the caches' house. Starts the thread that keeps it, if there is none.

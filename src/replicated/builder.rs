@@ -16,12 +16,11 @@ use super::history::History;
 use super::map::Map;
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
-use super::namespace::{Space, Standing};
+use super::namespace::{Space, Spaces, Standing};
 use super::snapshot::{Noted, restore};
 use super::write::Place;
 use crate::cache::{CacheBuilder, Reopened, ReplicaConfig};
 use crate::publish::Publisher;
-use crate::registry::Registry;
 use crate::snapshot::Owner;
 use crate::types::Codec;
 
@@ -51,7 +50,7 @@ pub struct ReplicatedBuilder<V> {
     ready_values: Option<usize>,
     history: Option<(usize, usize)>,
     restored: Option<PathBuf>,
-    registry: Arc<Registry>,
+    spaces: Arc<Spaces>,
     publisher: Publisher,
 }
 
@@ -59,7 +58,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     pub(crate) fn new(
         name: &str,
         codec: Arc<dyn Codec<V>>,
-        registry: Arc<Registry>,
+        spaces: Arc<Spaces>,
         publisher: Publisher,
     ) -> Self {
         Self {
@@ -70,7 +69,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             ready_values: None,
             history: None,
             restored: None,
-            registry,
+            spaces,
             publisher,
         }
     }
@@ -247,7 +246,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     fn begin_inner(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
         let terms = self.terms()?;
         let Self { name, codec, merge, limit, ready_values, history, .. } = self;
-        let Self { restored, registry, publisher, .. } = self;
+        let Self { restored, spaces, publisher, .. } = self;
+        let registry = Arc::clone(spaces.registry());
         let config = ReplicaConfig { history, restore: restored.clone() };
         let history = history.filter(|_| matches!(merge, Merge::Newest));
         let history = history.map(|(versions, bytes)| History::new(versions.max(1), bytes));
@@ -258,7 +258,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         let mut noted = Noted::default();
         if let Some(path) = restored {
             let (into, now) = ((&map, &*terms), registry.time().now().as_nanos());
-            let owner = Owner::new(&name, &registry);
+            let owner = Owner::new(&name, registry.token_requests().region());
             noted = restore(&path, (publisher.hasher(), &owner), into, now)
                 .map_err(|error| ReplicatedError::Snapshot { path, error })?;
         }
@@ -282,7 +282,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             asking: Mutex::default(),
             saving: Mutex::default(),
         };
-        let opened = registry.spaces().open(ready.name(), make);
+        let opened = spaces.open(ready.name(), make);
         if opened.space.terms != terms {
             let (peer, theirs) = ("this process".to_owned(), opened.space.terms.clone());
             return Err(ReplicatedError::Terms { peer, theirs, ours: terms });

@@ -25,11 +25,10 @@ use super::crdt::writer_of;
 use super::entry::{Entry, Stamp};
 use super::map::NEVER;
 use super::message::{Says, lives_ms};
-use super::namespace::{Space, Standing};
+use super::namespace::{Space, Spaces, Standing};
 use super::snapshot::Noted;
 use super::write::Place;
 use crate::publish::Publisher;
-use crate::registry::Registry;
 
 /// Bytes of values in one answer, and in each of its messages: more of them would wait for each other on a long way.
 const ANSWER_BYTES: usize = 4 << 20;
@@ -47,15 +46,15 @@ pub(crate) enum Failure {
 }
 
 /// Returns whether this peer has a replica of a namespace.
-pub(crate) fn is_replicated(registry: &Registry, name: &str) -> bool {
-    registry.spaces().opened(name).is_some()
+pub(crate) fn is_replicated(spaces: &Spaces, name: &str) -> bool {
+    spaces.opened(name).is_some()
 }
 
 /// Replaces the time to live in a record's text with what remains of it on this replica, because
 /// the record may have waited in the log. Returns `None` if this replica cannot tell, so that the
 /// value is left to anti-entropy.
 pub(crate) fn with_remaining_ttl(
-    registry: &Registry,
+    spaces: &Spaces,
     hasher: &KeyHasher,
     namespace: &str,
     text: Vec<u8>,
@@ -66,12 +65,12 @@ pub(crate) fn with_remaining_ttl(
         ValueChange::Share { lives_ms: lives @ 1.., field, .. } => (lives, Some(*field)),
         _ => return Some(text),
     };
-    let Some(opened) = registry.spaces().opened(namespace) else { return Some(text) };
+    let Some(opened) = spaces.opened(namespace) else { return Some(text) };
     let name = field.unwrap_or_default();
     let bucket = opened.space.map.bucket(crdt::hash_of(hasher, hasher.hash(record.key).0, name));
     let mut parts =
         bucket.iter().filter(|one| one.key() == record.key && crdt::field_of(one) == name);
-    let now = registry.time().now().as_nanos();
+    let now = spaces.registry().time().now().as_nanos();
     match parts.clone().find(|one| !one.is_gone && one.ends > now) {
         Some(live) if live.ends == NEVER => return Some(text),
         Some(live) => *lives = lives_ms(live, now).min(*lives),
@@ -91,9 +90,9 @@ fn life(space: &Space) -> u32 {
 }
 
 /// A held namespace of this peer.
-fn place(registry: &Arc<Registry>, publisher: &Publisher, name: &str) -> Option<Place> {
-    let opened = registry.spaces().opened(name)?;
-    Some(Place { opened, publisher: publisher.clone(), registry: Arc::clone(registry) })
+fn place(spaces: &Spaces, publisher: &Publisher, name: &str) -> Option<Place> {
+    let opened = spaces.opened(name)?;
+    Some(Place { opened, publisher: publisher.clone(), registry: Arc::clone(spaces.registry()) })
 }
 
 fn holds(place: &Place, asks: bool) -> Says {
@@ -103,16 +102,16 @@ fn holds(place: &Place, asks: bool) -> Says {
 
 /// What to answer to a holder in another region that compares. Nothing to what is no question.
 pub(crate) async fn answer(
-    registry: &Arc<Registry>,
+    spaces: &Spaces,
     publisher: &Publisher,
     question: &[u8],
 ) -> Vec<Vec<u8>> {
-    let now = registry.time().now().as_nanos();
+    let now = spaces.registry().time().now().as_nanos();
     let Ok((name, says)) = Says::read(question, now) else { return Vec::new() };
     if !says.is_question() {
         return Vec::new();
     }
-    let place = place(registry, publisher, name).filter(|place| place.space().is_whole());
+    let place = place(spaces, publisher, name).filter(|place| place.space().is_whole());
     let Some(place) = place else { return vec![Says::Nothing.bytes(name, now)] };
     let (space, room) = (place.space(), MESSAGE_BYTES);
     let says = match says {
@@ -163,12 +162,12 @@ pub(crate) struct Comparing {
 impl Comparing {
     /// Once this peer holds all that its region does; `None` if it holds none of it.
     pub(crate) async fn begin(
-        registry: &Arc<Registry>,
+        spaces: &Spaces,
         publisher: &Publisher,
         name: &str,
         version_max: u64,
     ) -> Option<Self> {
-        let place = place(registry, publisher, name)?;
+        let place = place(spaces, publisher, name)?;
         let mut standing = place.space().standing.subscribe();
         let settled = standing.wait_for(|standing| *standing != Standing::Copying).await;
         drop(settled.ok().filter(|standing| **standing == Standing::Whole)?);

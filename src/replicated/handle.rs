@@ -18,11 +18,11 @@ use super::namespace::{ReplicatedState, Space, Standing};
 use super::snapshot::Snapshot;
 use super::write::{Made, Place, ReplicatedWrite, Shares, What};
 use crate::cache::Cache;
-#[cfg(feature = "regions")]
-use crate::cache::Figure;
 use crate::publish::{EntryOptions, Expected};
 use crate::snapshot::Owner;
 use crate::types::Codec;
+#[cfg(feature = "regions")]
+use crate::types::Figure;
 
 pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
     /// Values that readers have asked for, as they want them. The map behind it is their source.
@@ -332,7 +332,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         self.inner.check(&opened.space.standing.borrow())?;
         let noted = self.inner.place.noted().await?;
         let (opened, time) = (Arc::clone(opened), registry.time());
-        let owner = Owner::new(opened.space.name.as_str(), registry);
+        let owner = Owner::new(opened.space.name.as_str(), registry.token_requests().region());
         Ok(Snapshot { opened, noted, owner, hasher: publisher.hasher().clone(), time })
     }
 
@@ -359,12 +359,6 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     #[cfg(feature = "regions")]
     pub(crate) fn show_figures(&self, figures: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {
         self.inner.ready.show_figures(figures);
-    }
-
-    /// Questions of other peers about it, from now on.
-    #[cfg(feature = "regions")]
-    pub(crate) fn questions(&self) -> crate::loading::Asked {
-        self.inner.ready.questions()
     }
 
     /// Returns the name of the namespace.

@@ -53,30 +53,30 @@ mod merge;
 mod message;
 mod meta;
 mod namespace;
+mod recovery_check;
 mod replica;
 mod service;
 mod snapshot;
 mod write;
 
 pub use self::builder::ReplicatedBuilder;
-pub(crate) use self::crdt::print_of;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
     Comparing, Failure, answer, is_replicated, with_remaining_ttl,
 };
-pub(crate) use self::entry::Entry;
 pub use self::error::ReplicatedError;
 #[cfg(feature = "regions")]
 pub(crate) use self::fragments::Pieces;
 pub use self::handle::{Pages, Replicated};
 pub use self::history::Past;
-pub(crate) use self::map::Map;
 pub use self::maps::ReplicatedMaps;
 pub use self::merge::check_join;
 pub(crate) use self::message::any_message;
 pub use self::meta::{RecordId, ReplicatedMeta};
 pub use self::namespace::ReplicatedState;
 pub(crate) use self::namespace::Spaces;
+#[cfg(feature = "regions")]
+pub(crate) use self::recovery_check::has_values;
 pub(crate) use self::service::{Holder, Published};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;

@@ -12,6 +12,7 @@ use super::crdt::Own;
 use super::history::History;
 use super::map::Map;
 use super::snapshot::Noted;
+use crate::registry::Registry;
 
 /// Whether a holder has everything.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,14 +145,24 @@ struct Table {
 }
 
 /// The held namespaces of a process.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Spaces {
+    registry: Arc<Registry>,
     table: Mutex<Table>,
     /// Rises with each that comes or goes, so that the loop needs no lock to know.
     changes: AtomicU64,
 }
 
 impl Spaces {
+    pub(crate) fn new(registry: Arc<Registry>) -> Arc<Self> {
+        Arc::new(Self { registry, table: Mutex::default(), changes: AtomicU64::new(0) })
+    }
+
+    /// Returns the registry that holds these namespaces' caches of decoded values.
+    pub(crate) const fn registry(&self) -> &Arc<Registry> {
+        &self.registry
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -200,7 +211,7 @@ impl Spaces {
     }
 
     /// Returns whether a synchronised replica of one of `names` may have missed values.
-    pub(crate) fn any_recovering(&self, names: &BTreeSet<&str>) -> bool {
+    pub(super) fn any_recovering(&self, names: &BTreeSet<&str>) -> bool {
         let is_recovering = |space: &Space| space.is_whole() && space.is_recovering.load(Relaxed);
         self.all().iter().any(|space| names.contains(space.name.as_str()) && is_recovering(space))
     }

@@ -95,9 +95,10 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    pub(crate) fn new(registry: &Registry) -> Self {
+    pub(crate) fn new(spaces: &Arc<Spaces>) -> Self {
+        super::recovery_check::serve(spaces);
         Self {
-            spaces: Arc::clone(registry.spaces()),
+            spaces: Arc::clone(spaces),
             known: 0,
             holdings: BTreeMap::new(),
             schedule: BTreeSet::new(),

@@ -16,7 +16,7 @@ use weft_proto::wire::value::{
 };
 
 use super::capacity::admit;
-use super::crdt::{Own, hash_of, hashes_of, records_of};
+use super::crdt::{Own, hash_of, hashes_of, print_of, records_of};
 use super::entry::{Content, Entry, Stamp, tags_of};
 use super::error::ReplicatedError;
 use super::map::{Map, NEVER, gone_until};
@@ -488,4 +488,15 @@ fn alone(
         }
     }
     Changed::Done
+}
+
+impl Expected {
+    /// These entries, which are all with these hashes.
+    pub(super) fn of(hashes: (u64, u64), entries: &[Entry]) -> Self {
+        Self { hashes, print: print_of(entries) }
+    }
+
+    pub(super) fn holds(&self, map: &Map, key: &[u8], now: u64) -> bool {
+        print_of(&map.all(self.hashes, key, now)) == self.print
+    }
 }

@@ -83,7 +83,7 @@ impl EventLoop {
         let mut event_loop = Self {
             _end: End(Arc::clone(&shared)),
             settings,
-            peer: Peer::new(node, Arc::clone(&shared.registry), Arc::clone(&shared.queue)),
+            peer: Peer::new(node, &shared.spaces, Arc::clone(&shared.queue)),
             io: Io::new(sockets, directory, watchers),
             shared,
             commands,

@@ -37,6 +37,7 @@ use crate::log;
 use crate::net::Waker;
 use crate::publish::PublishQueue;
 use crate::registry::Registry;
+use crate::replicated::Spaces;
 use crate::view::View;
 use crate::watch::Channel;
 use weft_cache::sync::woken;
@@ -77,6 +78,7 @@ pub(crate) enum Command {
 pub(crate) struct Shared {
     pub(crate) queue: Arc<PublishQueue>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) spaces: Arc<Spaces>,
     pub(crate) view: ArcSwap<View>,
     /// Somebody looked at this view: the next is due sooner.
     pub(crate) view_read: AtomicBool,
@@ -156,15 +158,12 @@ impl Drop for Running {
 
 impl Running {
     /// Binds the sockets and starts the loop on a thread of its own.
-    pub(crate) async fn start(
-        settings: Settings,
-        registry: Arc<Registry>,
-    ) -> Result<Self, StartError> {
+    pub(crate) async fn start(settings: Settings, spaces: Arc<Spaces>) -> Result<Self, StartError> {
         let (started, is_started) = oneshot::channel();
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let thread = std::thread::Builder::new().name(format!("weft-{}", settings.node.name));
         thread
-            .spawn(move || startup::thread_main(settings, registry, inbox, started))
+            .spawn(move || startup::thread_main(settings, spaces, inbox, started))
             .map_err(StartError::Thread)?;
         let ended =
             |_| StartError::Thread(std::io::Error::other("the thread exited during startup"));
@@ -278,9 +277,11 @@ mod tests {
     use weft_cache::Horizon;
 
     fn shared() -> Arc<Shared> {
+        let registry = Arc::new(Registry::new(Horizon::unproven()));
         Arc::new(Shared {
             queue: Arc::new(PublishQueue::new(4, Box::new(|| {}))),
-            registry: Arc::new(Registry::new(Horizon::unproven())),
+            spaces: Spaces::new(Arc::clone(&registry)),
+            registry,
             view: ArcSwap::from_pointee(View::default()),
             view_read: AtomicBool::new(false),
             view_changed: Arc::default(),

@@ -16,7 +16,7 @@ impl EventLoop {
             return;
         }
         let mut names = String::new();
-        for (name, _) in self.shared().registry.held() {
+        for (name, _) in self.shared().spaces.states() {
             if !name.starts_with("weft.") && names.len() + name.len() <= FACT_VALUE_BYTES_MAX {
                 names.extend([&name, " "]);
             }

@@ -24,7 +24,7 @@ use crate::directory::{Directory, DirectoryConfig};
 use crate::log;
 use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Waker};
 use crate::publish::PublishQueue;
-use crate::registry::Registry;
+use crate::replicated::Spaces;
 use crate::view::View;
 use crate::watch::Channel;
 use weft_cache::BootTime;
@@ -58,13 +58,13 @@ pub(super) fn now() -> Now {
 /// The loop's thread.
 pub(super) fn thread_main(
     settings: Settings,
-    registry: Arc<Registry>,
+    spaces: Arc<Spaces>,
     commands: mpsc::Receiver<Command>,
     started: oneshot::Sender<Result<Arc<Shared>, StartError>>,
 ) {
     let opened = start_tasks().and_then(|(tasks, stop)| {
         let _inside = tasks.enter();
-        EventLoop::open(settings, registry, commands).map(|event_loop| (event_loop, stop))
+        EventLoop::open(settings, spaces, commands).map(|event_loop| (event_loop, stop))
     });
     let (event_loop, stop) = match opened {
         Ok(opened) => opened,
@@ -166,7 +166,7 @@ fn join_multicast(
 impl EventLoop {
     fn open(
         settings: Settings,
-        registry: Arc<Registry>,
+        spaces: Arc<Spaces>,
         commands: mpsc::Receiver<Command>,
     ) -> Result<Self, StartError> {
         let options = PortOptions {
@@ -213,12 +213,14 @@ impl EventLoop {
             let wake = Arc::clone(&wake);
             move || wake.wake()
         };
+        let registry = Arc::clone(spaces.registry());
         registry.token_requests().open(Box::new(call()));
         let queue = Arc::new(PublishQueue::new(settings.queue_capacity, Box::new(call())));
         let watchers = Arc::new(Channel::new(settings.watch_batches, Box::new(call())));
         let shared = Arc::new(Shared {
             queue,
             registry,
+            spaces,
             view: ArcSwap::from_pointee(View::default()),
             view_read: AtomicBool::new(false),
             leave: AtomicBool::new(false),

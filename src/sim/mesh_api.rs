@@ -6,10 +6,9 @@ use std::sync::Arc;
 use super::options::PeerAt;
 use super::process::Process;
 use super::world::Sim;
-use crate::mailbox::ConsistencyToken;
 use crate::ops::{Acked, Message};
 use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedError};
-use crate::types::{Codec, PublishError, Raw};
+use crate::types::{Codec, ConsistencyToken, PublishError, Raw};
 
 impl Sim {
     /// Opens a replicated namespace at a peer, with a size limit of `limit` bytes.
@@ -48,8 +47,8 @@ impl Sim {
         open: impl FnOnce(ReplicatedBuilder<V>) -> R,
     ) -> R {
         let process = &self.processes[at.0];
-        let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
-        let opened = open(ReplicatedBuilder::new(name, Arc::new(codec), registry, publisher));
+        let (spaces, publisher) = (Arc::clone(&process.spaces), process.publisher.clone());
+        let opened = open(ReplicatedBuilder::new(name, Arc::new(codec), spaces, publisher));
         self.turn_soon(at);
         opened
     }

@@ -19,6 +19,7 @@ use super::options::{Note, PeerAt};
 use crate::peer::{Driver, Event, Peer};
 use crate::publish::{PublishQueue, Publisher};
 use crate::registry::Registry;
+use crate::replicated::Spaces;
 #[cfg(feature = "planted")]
 use weft_cache::BootTime;
 use weft_cache::{Horizon, TimeSource};
@@ -67,6 +68,7 @@ pub(super) struct Process {
     /// The processing time per datagram. Zero except for slow consumers.
     pub(super) per_datagram: Duration,
     pub(super) registry: Arc<Registry>,
+    pub(super) spaces: Arc<Spaces>,
     pub(super) queue: Arc<PublishQueue>,
     pub(super) publisher: Publisher,
     pub(super) inbox: Inbox,
@@ -181,9 +183,10 @@ impl Process {
         }
         // No waker is needed: callers that request a token wake the loop with `Sim::wake`.
         registry.token_requests().open(Box::new(|| {}));
+        let spaces = Spaces::new(Arc::clone(&registry));
         let node = Node::new(config, clock.now());
         Self {
-            peer: Peer::new(node, Arc::clone(&registry), Arc::clone(&queue)),
+            peer: Peer::new(node, &spaces, Arc::clone(&queue)),
             host,
             seeds: Vec::new(),
             clock,
@@ -194,6 +197,7 @@ impl Process {
             busy_until: 0,
             per_datagram: Duration::ZERO,
             registry,
+            spaces,
             publisher: Publisher::new(Some(Arc::clone(&queue)), hasher),
             queue,
             inbox: Inbox { datagrams: VecDeque::new(), bytes: 0, bytes_max },

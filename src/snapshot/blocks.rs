@@ -17,8 +17,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weft_proto::id::KeyHasher;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
-use crate::registry::Registry;
-
 /// A block is closed once it has this many bytes. Its last entry may take it beyond that.
 pub(crate) const BLOCK_BYTES: usize = 1 << 20;
 const BLOCK_BYTES_MAX: usize = 16 << 20;
@@ -45,8 +43,8 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    pub(crate) fn new(namespace: &str, registry: &Registry) -> Self {
-        let region = registry.token_requests().region().unwrap_or_default();
+    pub(crate) fn new(namespace: &str, region: Option<&str>) -> Self {
+        let region = region.unwrap_or_default();
         Self { namespace: namespace.to_owned(), region: region.to_owned() }
     }
 

@@ -12,7 +12,6 @@ use weft_proto::limits::{KEY_BYTES_MAX, REASON_BYTES_MAX, TAG_BYTES_MAX};
 use weft_proto::wire::note::Note;
 
 use super::policy::PolicyError;
-use crate::publish::{Closed, TryReserveError};
 use weft_cache::{InvalidPattern, NoMemory};
 
 /// The maximum number of caches that one mesh can have at a time in a process.
@@ -245,16 +244,6 @@ impl From<KeyTooLong> for PublishError {
 impl From<NoMemory> for CacheError {
     fn from(NoMemory { bytes }: NoMemory) -> Self {
         Self::Memory { bytes }
-    }
-}
-
-impl From<TryReserveError> for PublishError {
-    fn from(error: TryReserveError) -> Self {
-        match error {
-            TryReserveError::Backpressure => Self::Backpressure,
-            TryReserveError::TooManyWrites { max } => Self::TooManyWrites { max },
-            TryReserveError::Closed(Closed) => Self::Closed,
-        }
     }
 }
 

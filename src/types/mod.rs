@@ -4,6 +4,7 @@ mod codec;
 mod error;
 mod policy;
 mod scope;
+mod token;
 
 #[cfg(feature = "json")]
 pub use self::codec::Json;
@@ -18,3 +19,17 @@ pub(crate) use self::policy::{Named, Rules};
 pub use self::policy::{Policy, PolicyError};
 pub(crate) use self::scope::Scopes;
 pub use self::scope::{InvalidScope, Scope};
+pub(crate) use self::token::TOKEN_MARKS_MAX;
+pub use self::token::{Behind, ConsistencyToken, InvalidToken};
+
+use weft_proto::id::KeyHash;
+
+/// A custom metric, as `(name, value, description)`. See [`Cache::show_figures`].
+///
+/// The name starts with `weft_`. A name that ends in `_total` is a counter, whose value must never
+/// decrease.
+#[doc(alias = "metric")]
+pub type Figure = (&'static str, u64, &'static str);
+
+/// A key of a group with its hash.
+pub(crate) type GroupKey = (KeyHash, Box<[u8]>);

@@ -13,8 +13,6 @@ use thiserror::Error;
 use weft_cache::sync::Home;
 use weft_cache::{InvalidPattern, KeyPolicy, Pattern, Times};
 
-use crate::cache::{Cache, Shared};
-
 /// Patterns that one cache can have policies for.
 pub(super) const POLICIES_MAX: usize = 255;
 
@@ -34,7 +32,7 @@ pub struct Policy {
     pub(super) refresh_ahead: Option<f32>,
     pub(crate) soft_timeout: Option<Duration>,
     pub(crate) retry_after: Option<Duration>,
-    is_local: bool,
+    pub(crate) is_local: bool,
 }
 
 impl Policy {
@@ -288,36 +286,5 @@ impl Rules {
         self.any.store(!rules.is_empty(), Relaxed);
         *self.rules.write().unwrap_or_else(PoisonError::into_inner) = rules.into();
         Ok(())
-    }
-}
-
-impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Replaces all of the cache's policies.
-    ///
-    /// The new policies apply to entries stored from now on. If a pattern has a policy both before
-    /// and after the call, its grace period, time-to-live growth and refresh-ahead also apply to
-    /// existing entries. See [`CacheBuilder::policy`](crate::CacheBuilder::policy).
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`PolicyError`] if the policies are invalid. The old policies stay in effect.
-    pub fn set_policies<K: AsRef<[u8]>>(
-        &self,
-        policies: impl IntoIterator<Item = (K, Policy)>,
-    ) -> Result<(), PolicyError> {
-        let policies = policies.into_iter().map(|(keys, policy)| (keys.as_ref().into(), policy));
-        self.shared.set_policies(policies.collect())
-    }
-}
-
-impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    pub(crate) fn set_policies(&self, policies: Named) -> Result<(), PolicyError> {
-        let set = |number, times: &Times| self.store.set_times(number, times);
-        self.rules.set(policies, self.store.is_bounded(), set)
-    }
-
-    /// Whether single writes of a key stay in this process.
-    pub(crate) fn keeps_to_itself(&self, key: &[u8]) -> bool {
-        self.rules.of(key).is_some_and(|(_, policy)| policy.is_local)
     }
 }

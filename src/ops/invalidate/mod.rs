@@ -18,9 +18,8 @@ pub(crate) use self::dropped::Refusal;
 pub(crate) use self::request::{Named, Target};
 use self::request::{Request, Text, What};
 use super::acks::Acked;
-use crate::mailbox::ConsistencyToken;
 use crate::publish::{Call, Portion, Publishing, Room};
-use crate::types::PublishError;
+use crate::types::{ConsistencyToken, PublishError};
 
 /// A builder that invalidates cached values on this peer and on every other peer.
 ///

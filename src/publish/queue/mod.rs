@@ -36,6 +36,7 @@ use weft_proto::wire::note::{Note, Priority};
 use weft_proto::wire::record::{Record, RecordKind};
 
 use super::change::Change;
+use crate::types::PublishError;
 use weft_cache::sync::Home;
 
 /// The most there can be: a gigabyte of records without their keys.
@@ -153,6 +154,16 @@ pub(crate) enum TryReserveError {
     /// See [`Closed`].
     #[error(transparent)]
     Closed(#[from] Closed),
+}
+
+impl From<TryReserveError> for PublishError {
+    fn from(error: TryReserveError) -> Self {
+        match error {
+            TryReserveError::Backpressure => Self::Backpressure,
+            TryReserveError::TooManyWrites { max } => Self::TooManyWrites { max },
+            TryReserveError::Closed(Closed) => Self::Closed,
+        }
+    }
 }
 
 /// Where the records of one priority wait.

@@ -12,19 +12,17 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft_cache::BootTime;
-use weft_cache::sync::woken;
 use weft_proto::id::Label;
 
 use super::Inner;
 use super::connection::Connection;
-use crate::loading::Asked;
-use crate::mailbox::ConsistencyToken;
 use crate::region::asking::Asks;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::{age_here, nanos};
 use crate::region::import::Positions;
 use crate::region::progress::INQUIRY_BYTES_MAX;
-use crate::rpc::Question;
+use crate::rpc::{Listener, Question};
+use crate::types::ConsistencyToken;
 
 /// The longest anybody waits for a token, which may be forged and never come true.
 pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(60);
@@ -100,12 +98,12 @@ impl Inner {
     }
 
     /// Answers peers of this region.
-    pub(super) async fn answer(self: Arc<Self>, mut asked: Asked) {
+    pub(super) async fn answer(self: Arc<Self>, mut asked: Listener) {
         let mut waiting = JoinSet::new();
         loop {
             let question = tokio::select! {
                 Some(_) = waiting.join_next() => continue,
-                question = woken(asked.recv()) => question,
+                question = asked.recv() => question,
             };
             let Some(question) = question else { return };
             if question.bytes().len() > INQUIRY_BYTES_MAX {

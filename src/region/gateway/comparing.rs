@@ -133,8 +133,8 @@ impl Inner {
         connection: Arc<Connection>,
         question: Vec<u8>,
     ) -> io::Result<()> {
-        let (registry, publisher) = (&self.importer.registry, &self.importer.publisher);
-        for says in answer(registry, publisher, &question).await {
+        let (spaces, publisher) = (&self.importer.spaces, &self.importer.publisher);
+        for says in answer(spaces, publisher, &question).await {
             connection.send(&Frames::one(&Frame::Compared(&says))?).await?;
         }
         connection.is_answering.store(false, Relaxed);

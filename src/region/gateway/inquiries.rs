@@ -16,10 +16,10 @@ use weft_proto::limits::TARGETS_MAX;
 use super::answers::PATIENCE_MAX;
 use super::connection::Connection;
 use super::{Inner, Session};
-use crate::mailbox::ConsistencyToken;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::covers_region;
 use crate::region::progress::{Inquiry, NAMED_MAX, Progress, Stage, first};
+use crate::types::ConsistencyToken;
 use crate::view::{Member, MemberState};
 
 /// Members that come and go show at once anyway.

@@ -350,12 +350,12 @@ impl Inner {
         let horizon = |other: &String| Some((other.clone(), regions.horizon([other]).ok()?));
         *connection.others.lock().unwrap_or_else(PoisonError::into_inner) =
             others.iter().filter_map(horizon).collect();
-        let (began, registry) = (Instant::now(), Arc::clone(&self.importer.registry));
-        let mut exporter = Exporter::new(registry, to, others, after.is_none());
+        let (began, spaces) = (Instant::now(), Arc::clone(&self.importer.spaces));
+        let mut exporter = Exporter::new(spaces, to, others, after.is_none());
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
         // Values may predate the cursor, and an importer without a replica cannot know of them.
-        let replicated = self.carried.replicated(&self.importer.registry);
+        let replicated = self.carried.replicated(&self.importer.spaces);
         if !replicated.is_empty() {
             exporter.promise(&mut watch, Frames::one(&Frame::Lacks(replicated))?);
         }

@@ -247,13 +247,14 @@ impl GatewayBuilder {
             carriers: Arc::default(),
             moments: Arc::default(),
             registry: Arc::clone(registry),
+            spaces: Arc::clone(mesh.spaces()),
             publisher: publisher.clone(),
             known,
             carried: Arc::clone(&carried),
             #[cfg(feature = "planted")]
             planted: super::Planted::NONE,
         };
-        let asked = importer.known.questions();
+        let asked = importer.registry.rpc().listen(super::known::NAMESPACE);
         let inner = Arc::new(Inner {
             mesh,
             region: own,

@@ -360,6 +360,7 @@ pub(super) fn gone_until(now: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use crate::replicated::entry::Content;
     use proptest::prelude::*;
     use weft_proto::id::{Boot, Origin, PeerId};
     use weft_proto::rng::mix;

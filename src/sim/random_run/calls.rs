@@ -16,13 +16,12 @@ use weft_proto::id::{Origin, Seq};
 
 use super::items::Item;
 use super::{Run, ZONES};
-use crate::mailbox::{Behind, ConsistencyToken};
 use crate::ops::{AckError, Acks};
 use crate::replicated::ReplicatedError;
 use crate::sim::checker::Says;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
-use crate::types::{LoadError, PublishError};
+use crate::types::{Behind, ConsistencyToken, LoadError, PublishError};
 
 /// The number of tokens that applications keep. The oldest is replaced first.
 const TOKENS_MAX: usize = 8;

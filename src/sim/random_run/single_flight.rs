@@ -12,8 +12,9 @@ use super::Run;
 use super::calls::{Call, Does, Reading};
 use super::items::{Item, Items};
 use super::workload::{Act, Begun, LOAD, Pending};
-use crate::cache::Cache;
-use crate::loading::{Answer, Asked, FetchError, Others};
+use crate::cache::{Answer, Cache};
+use crate::loading::{FetchError, Others};
+use crate::rpc::Listener;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
 use crate::types::LoadError;
@@ -31,7 +32,7 @@ impl Readings {
 /// The single-flight state of one process.
 pub(super) struct Once {
     others: Arc<Others<Item>>,
-    asked: Asked,
+    asked: Listener,
 }
 
 /// The handles that a load needs from its process.

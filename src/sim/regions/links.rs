@@ -161,9 +161,9 @@ impl World {
                         self.regions[from].importers[exporter.0].publisher.hasher().clone();
                     let others = self.neighbour(from, &link.others).others;
                     let others = others.iter().map(ToString::to_string).collect();
-                    let registry = self.regions[from].importers[exporter.0].registry.clone();
+                    let spaces = self.regions[from].importers[exporter.0].spaces.clone();
                     let mut exports = Exporter::new(
-                        registry,
+                        spaces,
                         self.regions[to].name.clone(),
                         others,
                         cursor.is_none(),

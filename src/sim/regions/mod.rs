@@ -241,6 +241,7 @@ impl Region {
         let at = self.sim.start_with(options);
         let process = &self.sim.processes[at.0];
         let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
+        let spaces = Arc::clone(&process.spaces);
         let names = [NAMESPACE, replicated::NAMESPACE].map(ToOwned::to_owned);
         let mut carried = Carried::new(self.name.clone(), names.into(), publisher.hasher().clone());
         if versions_refused {
@@ -249,6 +250,7 @@ impl Region {
         let known = Known::of(self.sim.replicated(at, "weft.regions", HELD_BYTES));
         self.importers.push(Importer {
             registry,
+            spaces,
             publisher,
             known,
             carried: Arc::new(carried),

@@ -15,8 +15,7 @@ use std::time::Duration;
 use super::{DELAYS, Link, Size, World};
 use crate::publish::Publisher;
 use crate::region::{Compared, OtherSide};
-use crate::registry::Registry;
-use crate::replicated::{ReplicatedError, answer};
+use crate::replicated::{ReplicatedError, Spaces, answer};
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
 
@@ -57,7 +56,7 @@ pub(super) struct Compares {
 
 /// A gateway of another region, reached with link latency.
 struct Far {
-    registry: Arc<Registry>,
+    spaces: Arc<Spaces>,
     publisher: Publisher,
     now: Arc<AtomicU64>,
     draw: Draw,
@@ -84,7 +83,7 @@ impl OtherSide for Far {
     async fn next(&mut self) -> Option<Vec<u8>> {
         if let Some(question) = self.question.take() {
             self.travel().await;
-            self.answers = answer(&self.registry, &self.publisher, &question).await.into();
+            self.answers = answer(&self.spaces, &self.publisher, &question).await.into();
             self.travel().await;
         }
         self.answers.pop_front()
@@ -199,7 +198,7 @@ impl World {
             let into = self.regions[to].importers[importer.0].clone();
             let there = &self.regions[from].importers[exporter.0];
             let mut other = Far {
-                registry: Arc::clone(&there.registry),
+                spaces: Arc::clone(&there.spaces),
                 publisher: there.publisher.clone(),
                 now: Arc::clone(&self.clock),
                 draw: Draw::new(self.draw.bits()),

@@ -50,8 +50,9 @@ fn an_answer_for_an_earlier_process_is_not_taken_by_the_next_one() {
     let mut ask = |sim: &mut Sim, at: PeerAt| {
         let (to, registry) =
             (sim.node(a).origin().peer, std::sync::Arc::clone(&sim.processes[at.0].registry));
-        let mut answered =
-            Box::pin(async move { crate::rpc::ask(&registry, to, "users", b"who?".into()).await });
+        let mut answered = Box::pin(async move {
+            crate::rpc::ask(registry.token_requests(), to, "users", b"who?".into()).await
+        });
         assert_eq!((&mut answered).now_or_never(), None);
         sim.wake(at);
         sim.run_for(SECOND / 10);

@@ -1,0 +1,37 @@
+//! Changes and looks up the per-key policies of a cache.
+
+use weft_cache::Times;
+
+use super::handle::{Cache, Shared};
+use crate::types::{Named, Policy, PolicyError};
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Replaces all of the cache's policies.
+    ///
+    /// The new policies apply to entries stored from now on. If a pattern has a policy both before
+    /// and after the call, its grace period, time-to-live growth and refresh-ahead also apply to
+    /// existing entries. See [`CacheBuilder::policy`](crate::CacheBuilder::policy).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`PolicyError`] if the policies are invalid. The old policies stay in effect.
+    pub fn set_policies<K: AsRef<[u8]>>(
+        &self,
+        policies: impl IntoIterator<Item = (K, Policy)>,
+    ) -> Result<(), PolicyError> {
+        let policies = policies.into_iter().map(|(keys, policy)| (keys.as_ref().into(), policy));
+        self.shared.set_policies(policies.collect())
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    pub(crate) fn set_policies(&self, policies: Named) -> Result<(), PolicyError> {
+        let set = |number, times: &Times| self.store.set_times(number, times);
+        self.rules.set(policies, self.store.is_bounded(), set)
+    }
+
+    /// Whether single writes of a key stay in this process.
+    pub(crate) fn keeps_to_itself(&self, key: &[u8]) -> bool {
+        self.rules.of(key).is_some_and(|(_, policy)| policy.is_local)
+    }
+}

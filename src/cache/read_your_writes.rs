@@ -1,0 +1,42 @@
+//! Reads that first wait for a consistency token.
+
+use std::time::Duration;
+
+use weft_cache::BootTime;
+
+use super::handle::Cache;
+use crate::types::{Behind, ConsistencyToken};
+
+/// The longest anybody waits for a token, which may be forged and never come true: a record that has
+/// not arrived after this is waited for in vain.
+const PATIENCE_MAX: Duration = Duration::from_secs(60);
+
+impl<V: Clone + Send + Sync + 'static> Cache<V> {
+    /// Waits until this peer has applied the writes in `token`, then looks up `key`.
+    ///
+    /// This provides read-your-writes consistency: a returned value was not stored before the
+    /// token's write. `Ok(None)` is an ordinary miss, so load the value as usual.
+    ///
+    /// `patience` is the timeout, and is capped at one minute. A forged token can refer to writes
+    /// that never arrive and make the call wait for the whole timeout, so keep it short for tokens
+    /// from untrusted clients.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Behind`] if this peer does not catch up in time, which includes the case that the
+    /// writer crashed before any peer received the write. Also returns it immediately if 16,384
+    /// calls are already waiting. Read from the source in that case, because the cached value may
+    /// be older than the write.
+    pub async fn get_at_least(
+        &self,
+        key: impl AsRef<[u8]>,
+        token: &ConsistencyToken,
+        patience: Duration,
+    ) -> Result<Option<V>, Behind> {
+        let now = Duration::from_nanos(self.registry().time().now().as_nanos());
+        let deadline = now + patience.min(PATIENCE_MAX);
+        let deadline = BootTime::from_nanos(u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX));
+        self.registry().token_requests().reach(token, deadline).await?;
+        Ok(self.get(key))
+    }
+}

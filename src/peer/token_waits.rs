@@ -1,0 +1,173 @@
+//! Wakes callers once this peer has applied the records that their consistency tokens name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_cache::BootTime;
+use weft_proto::id::{Origin, Seq};
+use weft_proto::node::Node;
+use weft_proto::stream::Advanced;
+use weft_proto::time::{Instant, Now};
+
+use crate::mailbox::OnReached;
+use crate::types::ConsistencyToken;
+
+/// Callers who wait for a token's records to arrive. Beyond it they are told that they are behind.
+const WAITING_MAX: usize = 16_384;
+
+/// The mark that a waiter lacks, and a number of its own.
+type Place = (Origin, Seq, u64);
+
+struct Waiter {
+    token: ConsistencyToken,
+    deadline: BootTime,
+    reached: OnReached,
+}
+
+/// The callers that are waiting for tokens.
+#[derive(Default)]
+pub(super) struct TokenWaits {
+    /// Not looked at yet.
+    arrived: Vec<Waiter>,
+    /// Each under one mark that it lacks. Tokens are text from clients, so what they cost must not
+    /// depend on how many wait, but on how many lack what has just been applied.
+    waiting: BTreeMap<Place, Waiter>,
+    deadlines: BTreeSet<(BootTime, Place)>,
+    /// Tells apart those who lack the same. Also: how often anybody was looked at.
+    places: u64,
+}
+
+impl TokenWaits {
+    /// Adds a waiter, or drops it if [`WAITING_MAX`] are waiting already.
+    pub(super) fn add(&mut self, token: ConsistencyToken, deadline: BootTime, reached: OnReached) {
+        if self.waiting.len() + self.arrived.len() < WAITING_MAX {
+            self.arrived.push(Waiter { token, deadline, reached });
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.arrived.is_empty() && self.waiting.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(first, _)| Instant::from_nanos(first.as_nanos()))
+    }
+
+    /// Completes the waiters whose tokens are reached, and drops those past their deadlines.
+    pub(super) fn serve(&mut self, node: &mut Node, now: Now) {
+        match node.take_advanced() {
+            Advanced::Some(origins) => {
+                for origin in origins {
+                    let applied = node.applied_of(origin);
+                    let there = (origin, Seq(0), 0)..=(origin, applied, u64::MAX);
+                    while let Some((&place, _)) = self.waiting.range(there.clone()).next() {
+                        let waiter = self.remove(place);
+                        self.arrived.extend(waiter);
+                    }
+                }
+            }
+            Advanced::All => {
+                self.deadlines.clear();
+                self.arrived.extend(std::mem::take(&mut self.waiting).into_values());
+            }
+        }
+        for waiter in std::mem::take(&mut self.arrived) {
+            self.look(node, waiter);
+        }
+        let moment = BootTime::from_nanos(now.at.as_nanos());
+        while let Some(&(deadline, place)) = self.deadlines.first()
+            && deadline <= moment
+        {
+            drop(self.remove(place));
+        }
+    }
+
+    /// Tells a waiter that it is as far, or lets it wait for a mark that it lacks.
+    fn look(&mut self, node: &Node, waiter: Waiter) {
+        self.places += 1;
+        let mut marks = waiter.token.marks().iter();
+        match marks.find(|&&(origin, seq)| node.applied_of(origin) < seq) {
+            Some(&(origin, seq)) => {
+                let place = (origin, seq, self.places);
+                self.deadlines.insert((waiter.deadline, place));
+                self.waiting.insert(place, waiter);
+            }
+            None => (waiter.reached)(),
+        }
+    }
+
+    fn remove(&mut self, place: Place) -> Option<Waiter> {
+        let waiter = self.waiting.remove(&place)?;
+        self.deadlines.remove(&(waiter.deadline, place));
+        Some(waiter)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+    use weft_proto::event::NodeConfig;
+    use weft_proto::id::{Boot, ClusterName, KeyHash, Namespace, PeerId, PeerName};
+    use weft_proto::time::Wall;
+    use weft_proto::wire::record::Record;
+
+    use super::*;
+
+    /// More than anybody honest.
+    const FORGED: u64 = 10_000;
+
+    fn node(now: Now) -> Node {
+        let (cluster, name) = (ClusterName::new("test").unwrap(), PeerName::new("a").unwrap());
+        Node::new(NodeConfig::new(cluster, name, ([127, 0, 0, 1], 1).into(), Boot(1)), now)
+    }
+
+    /// Issues one record.
+    fn publish(node: &mut Node, now: Now) {
+        let users = Namespace::new("users").unwrap();
+        node.publish(now, &Record::key(&users, KeyHash(7)));
+        while node.poll_transmit(now, &mut Vec::new()).is_some() {}
+        while node.poll_output().is_some() {}
+    }
+
+    #[test]
+    fn tokens_that_never_come_true_are_not_looked_at_again() {
+        let at = |nanos| Now { at: Instant::from_nanos(nanos), wall: Wall::from_micros(1) };
+        let mut node = node(at(1));
+        let own = node.origin();
+        let mut tokens = TokenWaits::default();
+        let ask = |tokens: &mut TokenWaits, marks: Vec<(Origin, Seq)>, deadline| {
+            let (reached, is_reached) = oneshot::channel();
+            let deadline = BootTime::from_nanos(deadline);
+            let reached = Box::new(move || reached.send(()).unwrap());
+            tokens.add(ConsistencyToken::new(marks), deadline, reached);
+            is_reached
+        };
+        let mut forged: Vec<_> = (0..FORGED)
+            .map(|number| {
+                // Some name streams that are there, some do not.
+                let peer = if number % 2 == 0 { own.peer } else { PeerId(number) };
+                let mark = (Origin { peer, ..own }, Seq(u64::MAX));
+                ask(&mut tokens, vec![(own, Seq(0)), mark], 1_000 + number)
+            })
+            .collect();
+        let mut honest = ask(&mut tokens, vec![(own, Seq(2)), (own, Seq(1))], 1_000_000);
+        tokens.serve(&mut node, at(2));
+        let looks = tokens.places;
+        for _ in 0..2 {
+            assert!(honest.try_recv().is_err());
+            publish(&mut node, at(3));
+            tokens.serve(&mut node, at(3));
+        }
+        assert_eq!(honest.try_recv(), Ok(()));
+        assert!(tokens.places <= looks + 2, "who lacks something else is left alone");
+
+        assert_eq!(tokens.deadline(), Some(Instant::from_nanos(1_000)));
+        tokens.serve(&mut node, at(1_000 + FORGED / 2 - 1));
+        let is_behind = |waits: &mut oneshot::Receiver<()>| {
+            waits.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+        };
+        let behind = forged.iter_mut().map(is_behind).filter(|is_behind| *is_behind).count();
+        assert_eq!(behind as u64, FORGED / 2);
+        tokens.serve(&mut node, at(1_000 + FORGED));
+        assert!(tokens.is_idle() && forged.iter_mut().all(is_behind));
+    }
+}

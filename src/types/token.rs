@@ -1,0 +1,175 @@
+//! Consistency tokens for read-your-writes across peers.
+//!
+//! The event loop assigns sequence numbers, so a token is requested after the write and costs one
+//! loop iteration. Writes that need no token pay nothing.
+//!
+//! A token is a truncated version vector: the sequence number of its peer's latest record, plus the
+//! positions of the streams that this peer applied most recently. A reader has reached the token
+//! once it has applied all of those positions. Any value that it then finds was stored after the
+//! write, because the invalidation removed the old entry and fenced loads in flight.
+
+use std::fmt;
+use std::str::FromStr;
+
+use thiserror::Error;
+use weft_proto::id::{Boot, Label, Origin, PeerId, Seq};
+
+/// Marks in one token: the writer's own, and those of the streams that moved last. As text it stays
+/// far below what an HTTP header may take.
+pub(crate) const TOKEN_MARKS_MAX: usize = 16;
+/// Before the marks of a token's text; another way to write them will have another number.
+const PREFIX: &str = "w1-";
+/// Hexadecimal digits of one mark: peer, boot and number.
+const MARK_DIGITS: usize = 48;
+
+/// An opaque token that provides read-your-writes consistency across peers.
+///
+/// Get a token after a write from [`Mesh::token`](crate::Mesh::token) or
+/// [`Invalidate::token`](crate::Invalidate::token). On any peer, [`Cache::get_at_least`](crate::Cache::get_at_least) then waits
+/// until that write has been applied before it reads the cache.
+///
+/// A token converts to and from an ASCII string that fits in an HTTP header or a cookie. Do not
+/// interpret the string or compare tokens to order writes.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # use std::time::Duration;
+/// let mesh = weft::Mesh::standalone("shop").start().await?;
+/// let users = mesh.cache::<String>("users")?;
+/// users.write_through("ann", async || Ok::<_, std::io::Error>("Ann".to_owned())).await?;
+/// let token = mesh.token().await?;
+/// // On another peer, parse the token from the client's request.
+/// let token: weft::ConsistencyToken = token.to_string().parse()?;
+/// let ann = users.get_at_least("ann", &token, Duration::from_millis(50)).await?;
+/// assert_eq!(ann.as_deref(), Some("Ann"));
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(alias("read_your_writes", "session_token"))]
+pub struct ConsistencyToken {
+    marks: Vec<(Origin, Seq)>,
+    /// Whose streams these are, where regions are separate.
+    region: Option<Label>,
+}
+
+impl ConsistencyToken {
+    /// Of these marks; more than [`TOKEN_MARKS_MAX`] are cut off, the first ones stay.
+    pub(crate) fn new(marks: impl IntoIterator<Item = (Origin, Seq)>) -> Self {
+        Self { marks: marks.into_iter().take(TOKEN_MARKS_MAX).collect(), region: None }
+    }
+
+    /// Of all of these, for another peer: it would be no text for a header.
+    pub(crate) const fn whole(marks: Vec<(Origin, Seq)>) -> Self {
+        Self { marks, region: None }
+    }
+
+    /// Returns the region that issued the token, if
+    /// [regions are separate](crate::MeshBuilder::separate_regions).
+    ///
+    /// To use the token in another region, first wait for it with `Regions::arrived_here`.
+    #[must_use]
+    pub fn region(&self) -> Option<&str> {
+        self.region.as_ref().map(Label::as_str)
+    }
+
+    /// Marks the token as issued in `region`.
+    pub(crate) fn issued_in(self, region: Option<Label>) -> Self {
+        Self { region, ..self }
+    }
+
+    /// Without what its peer had only seen. That may have had another name at first.
+    #[cfg(feature = "regions")]
+    pub(crate) fn own_part(mut self, began_as: PeerId) -> Self {
+        let own = self.marks.first().map(|(origin, _)| origin.peer);
+        self.marks.retain(|(origin, _)| origin.peer == began_as || Some(origin.peer) == own);
+        self
+    }
+
+    /// What has to be applied.
+    pub(crate) fn marks(&self) -> &[(Origin, Seq)] {
+        &self.marks
+    }
+}
+
+impl fmt::Display for ConsistencyToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(PREFIX)?;
+        for (origin, seq) in &self.marks {
+            write!(f, "{:016x}{:016x}{:016x}", origin.peer.0, origin.boot.0, seq.0)?;
+        }
+        self.region.iter().try_for_each(|region| write!(f, "-{region}"))
+    }
+}
+
+/// An error returned when a string cannot be parsed as a [`ConsistencyToken`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("invalid consistency token: it is malformed or from an incompatible version of Weft")]
+pub struct InvalidToken;
+
+impl FromStr for ConsistencyToken {
+    type Err = InvalidToken;
+
+    fn from_str(text: &str) -> Result<Self, InvalidToken> {
+        let text = text.strip_prefix(PREFIX).ok_or(InvalidToken)?;
+        let (digits, region) = match text.split_once('-') {
+            None => (text, None),
+            Some((digits, region)) => (digits, Some(Label::new(region).map_err(|_| InvalidToken)?)),
+        };
+        if region.as_ref().is_some_and(|region| region.as_str().is_empty()) {
+            return Err(InvalidToken);
+        }
+        let sane = digits.len() <= MARK_DIGITS * TOKEN_MARKS_MAX
+            && digits.len().is_multiple_of(MARK_DIGITS)
+            && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+        if !sane {
+            return Err(InvalidToken);
+        }
+        let number =
+            |at: usize| u64::from_str_radix(&digits[at..at + 16], 16).map_err(|_| InvalidToken);
+        let mark = |at: usize| {
+            let origin = Origin { peer: PeerId(number(at)?), boot: Boot(number(at + 16)?) };
+            Ok((origin, Seq(number(at + 32)?)))
+        };
+        let marks = (0..digits.len()).step_by(MARK_DIGITS).map(mark).collect::<Result<_, _>>()?;
+        Ok(Self { marks, region })
+    }
+}
+
+/// An error returned when this peer did not catch up with a [`ConsistencyToken`] in time.
+///
+/// The cached value may be older than the token's write, so read from the source instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("this peer has not caught up with the consistency token; read from the source instead")]
+pub struct Behind;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn tokens_survive_as_text(marks in prop::collection::vec(any::<[u64; 3]>(), 0..30), region in "[a-z0-9][a-z0-9-]{0,20}|") {
+            let mark = |[peer, boot, seq]: [u64; 3]| {
+                (Origin { peer: PeerId(peer), boot: Boot(boot) }, Seq(seq))
+            };
+            let region = (!region.is_empty()).then(|| Label::new(region).expect("a name"));
+            let token = ConsistencyToken { region, ..ConsistencyToken::new(marks.into_iter().map(mark)) };
+            prop_assert!(token.marks.len() <= TOKEN_MARKS_MAX);
+            let text = token.to_string();
+            prop_assert!(text.len() < 1_000 && text.is_ascii());
+            prop_assert_eq!(text.parse::<ConsistencyToken>(), Ok(token));
+        }
+
+        #[test]
+        fn other_text_is_refused(text in "\\PC{0,100}", digits in "[0-9a-f]{0,2000}") {
+            prop_assert!(text.parse::<ConsistencyToken>().is_err() || text == "w1-");
+            let marks = format!("{PREFIX}{digits}");
+            let whole = digits.len() % MARK_DIGITS == 0 && digits.len() <= MARK_DIGITS * TOKEN_MARKS_MAX;
+            prop_assert_eq!(marks.parse::<ConsistencyToken>().is_ok(), whole);
+        }
+    }
+}
