@@ -47,10 +47,10 @@ mod tests {
 
     #[test]
     fn only_regular_files_of_a_bounded_length_are_read() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("file");
-        std::fs::write(&path, "1234").expect("room");
-        assert_eq!(read_text(&path, 4).expect("it fits"), "1234");
+        std::fs::write(&path, "1234").expect("write file");
+        assert_eq!(read_text(&path, 4).expect("file is within the limit"), "1234");
         assert!(read_text(&path, 3).expect_err("too long").to_string().contains("limit of 3"));
         assert!(read_text(dir.path(), 4).is_err());
         #[cfg(unix)]

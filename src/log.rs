@@ -17,19 +17,20 @@ use tracing_core::dispatcher::has_been_set;
 
 use weft_cache::sync::{LOG, contain};
 
-/// Events that wait. A mesh of a thousand peers can come and go twice while nobody writes; together a
-/// megabyte.
+/// Maximum queued events, about one megabyte in total. Enough for 1,000 peers to join and leave
+/// twice while the subscriber is blocked.
 const EVENTS_MAX: usize = 4_096;
-/// An operator should know of a subscriber that takes so long for one event.
+/// How long the subscriber may block on one event before the status shows a warning.
 const LATE_WARNED: Duration = Duration::from_secs(10);
 
-/// Events that were lost, and those of them that a line told of.
+/// Events lost so far.
 static LOST: Lost = Lost::none();
+/// Lost events that have already been reported in a log line.
 static TOLD: Lost = Lost::none();
 
-/// Counts of events, by why they were lost.
+/// Counts of lost events by cause.
 struct Lost {
-    /// Too many waited.
+    /// The queue was full.
     full: AtomicU64,
     /// The subscriber panicked.
     panicked: AtomicU64,
@@ -69,20 +70,21 @@ macro_rules! error {
     };
 }
 
-// `warn` alone would be taken for the attribute.
+// Defining the macro as `warn` would be ambiguous with the built-in attribute.
 pub(crate) use {debug, error, info, warning as warn};
 
-/// Leaves an event of this level to be told. For the macros.
+/// Queues an event for the logging thread if `level` is enabled. Used by the macros.
 pub(crate) fn defer(level: tracing::Level, event: impl FnOnce() + Send + 'static) {
-    // No subscriber is asked for this. Where there never was one, `tracing` may hand events to the `log`
-    // crate.
+    // This check does not call the subscriber. If none was ever set, queue the event anyway,
+    // because `tracing` may forward it to the `log` crate.
     if level > LevelFilter::current() && has_been_set() {
         return;
     }
     call(event);
 }
 
-/// Has the same thread run code of the application that has to do with logs or traces.
+/// Runs logging or tracing code of the application on the logging thread. Drops it if the queue is
+/// full.
 pub(crate) fn call(code: impl FnOnce() + Send + 'static) {
     if LOG.waiting() < EVENTS_MAX {
         LOG.leave(move || tell(code));
@@ -91,13 +93,14 @@ pub(crate) fn call(code: impl FnOnce() + Send + 'static) {
     }
 }
 
+/// Runs a queued event, then reports any lost events.
 fn tell(event: impl FnOnce()) {
     if contain(event).is_err() {
         LOST.panicked.fetch_add(1, Relaxed);
         return;
     }
     let (lost, told) = (LOST.read(), TOLD.read());
-    // Once for all of a burst, and so at its end.
+    // Wait until the queue is empty, so that a burst produces only one report.
     if lost == told || LOG.waiting() > 0 {
         return;
     }
@@ -115,13 +118,13 @@ fn tell(event: impl FnOnce()) {
     }
 }
 
-/// Events that were lost, by reason.
+/// Returns the number of lost events by cause.
 pub(crate) fn lost() -> Vec<(&'static str, u64)> {
     let (full, panicked) = LOST.read();
     vec![("full", full), ("panicked", panicked)]
 }
 
-/// What an operator should know, who may wait for a line in vain.
+/// Returns a status warning if the subscriber is stalled, since that cannot be logged.
 pub(crate) fn warning() -> Option<String> {
     let busy = LOG.busy();
     (busy >= LATE_WARNED).then(|| {
@@ -133,8 +136,10 @@ pub(crate) fn warning() -> Option<String> {
     })
 }
 
-/// Runs code of others that calls `tracing` by itself, and lets no subscriber hear of it. Where there is
-/// none, that is all: to name one, even none, ends for good what `tracing` hands to the `log` crate.
+/// Runs third-party code that calls `tracing` directly, and hides its events from the subscriber.
+///
+/// If no subscriber has been set, the code runs as is: installing any dispatcher, even a no-op one,
+/// permanently stops `tracing` from forwarding events to the `log` crate.
 pub(crate) fn unheard<R>(run: impl FnOnce() -> R) -> R {
     if has_been_set() { dispatcher::with_default(&Dispatch::none(), run) } else { run() }
 }
@@ -151,7 +156,7 @@ mod tests {
 
     use super::*;
 
-    /// Notes events, and does as their messages say: it waits for the gate, or panics.
+    /// A subscriber that records events, and blocks on `gate` or panics if the message asks it to.
     struct Obedient {
         gate: Arc<Mutex<()>>,
         heard: Arc<Mutex<Vec<String>>>,
@@ -183,7 +188,7 @@ mod tests {
             let metadata = event.metadata();
             let mut line = Line(format!("{} {}", metadata.level(), metadata.target()));
             event.record(&mut line);
-            assert!(!line.0.contains("panic!"), "as a subscriber may");
+            assert!(!line.0.contains("panic!"), "injected subscriber panic");
             if line.0.contains("wait!") {
                 drop(self.gate.lock());
             }
@@ -195,7 +200,8 @@ mod tests {
     fn events_keep_what_they_say_and_what_is_lost_is_told_in_one_line() {
         let (gate, heard) = (Arc::new(Mutex::new(())), Arc::new(Mutex::new(Vec::new())));
         let subscriber = Obedient { gate: Arc::clone(&gate), heard: Arc::clone(&heard) };
-        tracing::subscriber::set_global_default(subscriber).expect("no other test sets one");
+        tracing::subscriber::set_global_default(subscriber)
+            .expect("no other test sets a global subscriber");
         let until = |done: &dyn Fn() -> bool| {
             let begin = Instant::now();
             while !done() {

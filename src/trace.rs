@@ -22,7 +22,7 @@ use weft_proto::wire::record::RecordKind;
 #[cfg(feature = "opentelemetry")]
 use crate::log;
 
-/// What is said of records that are published now: the span that this thread is in, if it is recorded.
+/// Returns the batch annotation that carries the current span's context, if that span is sampled.
 #[cfg(feature = "opentelemetry")]
 pub(crate) fn note() -> Option<Arc<Note>> {
     Context::map_current(|context| {
@@ -43,7 +43,7 @@ pub(crate) const fn note() -> Option<Arc<Note>> {
     None
 }
 
-/// Caches of this peer have applied what `origin` had published in a span.
+/// Emits a child span of `trace` to record that this peer applied records from `origin`.
 #[cfg(feature = "opentelemetry")]
 pub(crate) fn applied(trace: Trace, origin: Origin, namespace: &str, kind: RecordKind) {
     let (at, namespace) = (SystemTime::now(), namespace.to_owned());
@@ -58,7 +58,7 @@ pub(crate) fn applied(trace: Trace, origin: Origin, namespace: &str, kind: Recor
         ];
         let span = SpanBuilder::from_name("weft apply").with_kind(SpanKind::Consumer);
         let span = span.with_start_time(at).with_attributes(attributes);
-        // It ends as it is dropped.
+        // Dropping the span ends it.
         drop(
             global::tracer("weft")
                 .build_with_context(span, &Context::new().with_remote_span_context(publisher)),

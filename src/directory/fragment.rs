@@ -1,30 +1,34 @@
 //! Fragmentation and reassembly of gossip messages.
 //!
-//! A fragment is `id: u32, index: u8, total: u8` (little endian), followed by up to [`CHUNK_BYTES`]
-//! of the message. All fragments but the last are full. Losing one loses the message, and gossip
-//! later sends a newer one. Reassembly memory is bounded per sender and in total; the oldest
-//! partial message is evicted first.
+//! A fragment is `id: u32, index: u8, total: u8` (little endian), followed by up to
+//! [`FRAGMENT_BYTES`] of the message. All fragments but the last are full. Losing one loses the
+//! message, and gossip later sends a newer one. Reassembly memory is bounded per sender and in
+//! total; the oldest partial message is evicted first.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// Bytes of a message in one section: with its header it fits the packet that every path carries.
+/// Payload bytes per fragment. With its header, a fragment fits in the packet size that every
+/// network path supports.
 pub(super) const CHUNK_BYTES: usize = 456;
-/// Chunks of one message. They hold chitchat's longest, 65,507 bytes and a few of framing.
+/// Maximum fragments per message. Enough for chitchat's largest message, which is 65,507 bytes plus
+/// a few bytes of framing.
 pub(super) const CHUNKS_MAX: usize = 144;
-/// Unfinished messages of one sender: it answers a few peers at once, and chunks may overtake.
+/// Maximum partial messages per sender. A sender runs several exchanges at once, and fragments may
+/// be reordered.
 const PARTIALS_PER_SOURCE_MAX: usize = 8;
-/// Unfinished messages in all: 4 MiB when each lacks only its last chunk.
+/// Maximum partial messages in total. They take 4 MiB if each lacks only its last fragment.
 const PARTIALS_MAX: usize = 64;
 const HEADER_BYTES: usize = 6;
-/// The longest section.
+/// Maximum size of a section: one fragment and its header.
 pub(crate) const SECTION_BYTES_MAX: usize = HEADER_BYTES + CHUNK_BYTES;
 
 const _: () = assert!(CHUNKS_MAX * CHUNK_BYTES >= 65_507 + 4);
 const _: () = assert!(CHUNKS_MAX <= u8::MAX as usize);
 const _: () = assert!(PARTIALS_PER_SOURCE_MAX <= PARTIALS_MAX);
 
-/// The sections of a message; `None` if it is empty or longer than [`CHUNKS_MAX`] chunks.
+/// Splits a message into sections. Returns `None` if it is empty or needs more than
+/// [`FRAGMENTS_MAX`] fragments.
 pub(super) fn split(id: u32, message: &[u8]) -> Option<Vec<Vec<u8>>> {
     let total = u8::try_from(message.len().div_ceil(CHUNK_BYTES)).ok()?;
     if total == 0 || usize::from(total) > CHUNKS_MAX {
@@ -40,28 +44,29 @@ pub(super) fn split(id: u32, message: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(sections.collect())
 }
 
-/// What became of a section.
+/// The result of passing a section to the [`Reassembler`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Joined {
-    /// It was kept, or known already.
+    /// The fragment was buffered or is a duplicate.
     Waiting,
-    /// It completed this message.
+    /// The fragment completed this message.
     Message(Vec<u8>),
-    /// It is no chunk, or contradicts the ones before; nothing was kept.
+    /// The section was discarded because it is not a fragment or is inconsistent with earlier ones.
     Malformed,
 }
 
-/// A message of which some chunks have come.
+/// A partially received message.
 #[derive(Debug)]
 struct Partial {
     from: SocketAddr,
     id: u32,
-    /// As many as the message has. Boxed one by one, so that memory follows what has come.
+    /// One slot per fragment. Each is boxed separately, so that memory use is proportional to the
+    /// data received.
     chunks: Vec<Option<Box<[u8]>>>,
     missing: usize,
 }
 
-/// Puts sections together.
+/// Reassembles messages from their fragments.
 #[derive(Debug, Default)]
 pub(super) struct Reassembler {
     /// Oldest first.
@@ -70,7 +75,7 @@ pub(super) struct Reassembler {
 }
 
 impl Reassembler {
-    /// Takes a section from `from`.
+    /// Adds a section received from `from`.
     pub(super) fn push(&mut self, from: SocketAddr, section: &[u8]) -> Joined {
         let Some((header, chunk)) = section.split_first_chunk::<HEADER_BYTES>() else {
             return Joined::Malformed;
@@ -105,21 +110,21 @@ impl Reassembler {
         if partial.missing > 0 {
             return Joined::Waiting;
         }
-        let done = self.partials.remove(at).expect("invariant: `at` was found above");
+        let done = self.partials.remove(at).expect("invariant: the index was found above");
         Joined::Message(done.chunks.into_iter().flatten().flatten().collect())
     }
 
-    /// Unfinished messages given up since the last call.
+    /// Returns the number of partial messages evicted since the last call.
     pub(super) fn take_evicted(&mut self) -> u64 {
         std::mem::take(&mut self.evicted)
     }
 
-    /// Makes room for one more and returns its place.
+    /// Starts a new partial message, evicting an old one if necessary, and returns its index.
     fn open(&mut self, from: SocketAddr, id: u32, total: usize) -> usize {
         let same = self.partials.iter().filter(|p| p.from == from).count();
         if same >= PARTIALS_PER_SOURCE_MAX {
             let oldest = self.partials.iter().position(|p| p.from == from);
-            self.partials.remove(oldest.expect("invariant: there are several"));
+            self.partials.remove(oldest.expect("invariant: the source has partial messages"));
             self.evicted += 1;
         } else if self.partials.len() >= PARTIALS_MAX {
             self.partials.pop_front();
@@ -192,9 +197,17 @@ mod tests {
         join.push(addr(1), &split(1, &vec![1; 2 * CHUNK_BYTES]).unwrap()[0]);
         let other = split(1, &vec![2; 3 * CHUNK_BYTES]).unwrap();
         assert_eq!(join.push(addr(1), &other[1]), Joined::Malformed);
-        assert_eq!(join.push(addr(1), &other[0][..10]), Joined::Malformed, "short, not the last");
+        assert_eq!(
+            join.push(addr(1), &other[0][..10]),
+            Joined::Malformed,
+            "short non-final fragment"
+        );
         assert_eq!(join.push(addr(1), &[0, 0, 0, 0, 5, 5, 1]), Joined::Malformed, "index == total");
-        assert_eq!(join.push(addr(1), &[0, 0, 0, 0, 0, 145, 1]), Joined::Malformed, "too many");
+        assert_eq!(
+            join.push(addr(1), &[0, 0, 0, 0, 0, 145, 1]),
+            Joined::Malformed,
+            "too many fragments"
+        );
     }
 
     proptest! {

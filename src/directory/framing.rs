@@ -4,8 +4,8 @@
 //! block of zeros compresses to a dozen bytes. This check walks the framing (a node digest, then
 //! length-prefixed blocks) without decompressing. Chitchat validates the contents.
 
-/// Blocks in one message. Chitchat's sender fills blocks of 16 KiB, so 256 hold 4 MiB of facts in
-/// one message of 64 KiB; a message made to hurt unpacks to 16 MiB at most.
+/// Maximum blocks per message. Chitchat's sender fills blocks of 16 KiB, so 256 blocks allow 4 MiB
+/// of metadata in one 64 KiB message. A malicious message decompresses to at most 16 MiB.
 const BLOCKS_MAX: usize = 256;
 
 const MAGIC: [u8; 2] = 45_139_u16.to_le_bytes();
@@ -14,10 +14,10 @@ const SYN: u8 = 0;
 const SYN_ACK: u8 = 1;
 const ACK: u8 = 2;
 const BAD_CLUSTER: u8 = 3;
-/// Heartbeat, last collected version, newest version.
+/// Size of a node's heartbeat, last garbage-collected version and maximum version.
 const NODE_DIGEST_BYTES: usize = 3 * 8;
 
-/// Whether the frame is chitchat's and within bounds.
+/// Returns `true` if the message has valid chitchat framing and is within the block limit.
 pub(super) fn admits(message: &[u8]) -> bool {
     frame(message).is_some()
 }
@@ -67,8 +67,8 @@ fn skip_string(rest: &mut &[u8]) -> Option<()> {
 
 fn skip_digest(rest: &mut &[u8]) -> Option<()> {
     for _ in 0..length(rest)? {
-        skip_string(rest)?; // the node's name
-        skip(rest, 8)?; // its generation
+        skip_string(rest)?; // node name
+        skip(rest, 8)?; // generation
         let address = match byte(rest)? {
             4 => 4,
             6 => 16,
@@ -116,10 +116,10 @@ mod tests {
     #[test]
     fn other_frames_are_refused() {
         assert!(!admits(b""));
-        assert!(!admits(&[MAGIC[0], MAGIC[1], 1, BAD_CLUSTER]), "another version");
-        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, 9]), "another kind");
-        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, BAD_CLUSTER, 0]), "bytes left over");
-        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, SYN, 255, 255]), "nodes that are not there");
+        assert!(!admits(&[MAGIC[0], MAGIC[1], 1, BAD_CLUSTER]), "unknown version");
+        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, 9]), "unknown message kind");
+        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, BAD_CLUSTER, 0]), "trailing bytes");
+        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, SYN, 255, 255]), "truncated digest");
     }
 
     proptest! {

@@ -9,11 +9,14 @@ use std::sync::Arc;
 use chitchat::{ChitchatId, NodeState};
 use thiserror::Error;
 
-/// Facts of one peer: a few dozen are in use, and 256 of the longest still spread within minutes.
+/// Maximum metadata entries per peer. A few dozen are in use, and 256 entries of the maximum size
+/// still propagate within minutes.
 pub(crate) const FACTS_MAX: usize = 256;
-/// A fact's key. ASCII, because chitchat takes a key's first byte for its first character.
+/// Maximum key length. Keys must be ASCII, because chitchat treats the first byte of a key as its
+/// first character.
 pub(crate) const FACT_KEY_BYTES_MAX: usize = 64;
-/// A fact's value: a list of addresses or a summary line. Far below chitchat's 64 KiB.
+/// Maximum value length. Enough for an address list or a summary line, and far below chitchat's
+/// limit of 64 KiB.
 pub(crate) const FACT_VALUE_BYTES_MAX: usize = 1024;
 
 /// The error returned when [member metadata](crate::MeshBuilder::fact) exceeds its limits.
@@ -48,7 +51,7 @@ pub enum InvalidFact {
     },
 }
 
-/// Checks a key, or a node's name, which has the same limits.
+/// Validates a key or a node name, which have the same limits.
 pub(super) fn check_key(key: &str) -> Result<(), InvalidFact> {
     let printable = key.bytes().all(|byte| byte.is_ascii_graphic());
     if printable && !key.is_empty() && key.len() <= FACT_KEY_BYTES_MAX {
@@ -57,7 +60,7 @@ pub(super) fn check_key(key: &str) -> Result<(), InvalidFact> {
     Err(InvalidFact::Key { key: key.chars().take(80).collect() })
 }
 
-/// Puts a checked fact into `own`; nothing has changed after an error.
+/// Validates an entry and inserts it into `entries`, which is unchanged on error.
 pub(super) fn put(
     own: &mut BTreeMap<String, String>,
     key: &str,
@@ -74,18 +77,18 @@ pub(super) fn put(
     Ok(())
 }
 
-/// Facts of all nodes at one moment.
+/// An immutable snapshot of the metadata of all nodes.
 #[derive(Debug, Default)]
 pub(super) struct Book {
-    /// By node name, each in its newest generation.
+    /// The newest generation of each node, by name.
     pub(super) nodes: BTreeMap<String, Entry>,
-    /// All node states chitchat holds, older generations too.
+    /// The number of node states in chitchat, including older generations.
     pub(super) states: usize,
-    /// Bytes of keys and values in the newest generations, deleted ones included.
+    /// Total size of the keys and values in the newest generations, including deleted entries.
     pub(super) bytes: usize,
 }
 
-/// One node's facts.
+/// The metadata of one node.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) facts: Arc<BTreeMap<String, String>>,
@@ -94,7 +97,7 @@ pub(super) struct Entry {
     bytes: usize,
 }
 
-/// Changes whenever the facts do.
+/// Identifies the state of a node's metadata. Changes whenever the metadata does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Edition {
     generation: u64,
@@ -103,10 +106,10 @@ struct Edition {
 }
 
 impl Book {
-    /// The book after this one, taking over what has not changed.
+    /// Builds the next snapshot from chitchat's state, reusing unchanged nodes.
     pub(super) fn next(&self, states: &BTreeMap<ChitchatId, NodeState>) -> Self {
         let mut next = Self { states: states.len(), ..Self::default() };
-        // Ordered by name, then generation: the newest generation comes last and stays.
+        // States are sorted by name, then generation, so the newest generation is inserted last.
         for (id, state) in states {
             let edition = Edition {
                 generation: id.generation_id,
@@ -129,7 +132,7 @@ impl Book {
         next
     }
 
-    /// Whether facts have come from a node at this address.
+    /// Returns `true` if metadata has been received from a node at `addr`.
     pub(super) fn knows(&self, addr: SocketAddr) -> bool {
         self.nodes.values().any(|entry| entry.addr == addr && entry.edition.max_version > 0)
     }

@@ -41,46 +41,49 @@ use self::shared::{Shared, Wishes};
 pub(crate) use self::stats::DirectoryStats;
 use self::supervisor::Supervisor;
 
-/// How often chitchat gossips by itself. These facts change when a process starts or an operator
-/// acts; at five peers a round costs about a kilobyte.
+/// Interval between gossip rounds. Metadata changes only when a process starts or an operator acts.
+/// With five peers, a round costs about one kilobyte.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
-/// How long facts of a peer that fell silent, and deleted facts, are remembered. A day, chitchat's
-/// default, lets every restart of a day grow each digest.
+/// How long deleted entries and the metadata of silent peers are retained. With chitchat's default
+/// of one day, every restart during that day would enlarge each digest.
 const GRACE: Duration = Duration::from_secs(15 * 60);
-/// Sections waiting to be read, 1 MiB: a full message each from sixteen peers. More are dropped.
+/// Maximum queued incoming sections: under 1 MiB, or seven messages of the maximum size. Further
+/// sections are dropped.
 const INBOX_SECTIONS_MAX: usize = 1024;
-/// Sections waiting to be sent, 1 MiB. A message that does not fit is dropped whole.
+/// Maximum queued outgoing sections (under 1 MiB). A message that does not fit is dropped entirely.
 const OUTBOX_SECTIONS_MAX: usize = 1024;
-/// Peers waiting to be contacted: a whole mesh that comes up at once. More are refused and counted;
-/// gossip finds them.
+/// Maximum peers waiting to be contacted, enough for a whole mesh that starts at once. Further
+/// peers are counted and left for gossip to discover.
 const CONTACTS_MAX: usize = 1024;
 
-/// What a [`Directory`] needs to know at its start.
+/// Configuration for a [`Directory`].
 #[derive(Clone)]
 pub(crate) struct DirectoryConfig {
-    /// This peer's name: 1 to 64 bytes of printable ASCII. Short is better, it is in every digest.
+    /// This peer's name: 1 to 64 bytes of printable ASCII. It appears in every digest, so shorter
+    /// is cheaper.
     pub(crate) node_id: String,
-    /// This process lifetime; higher than any before of the same name.
+    /// This peer's generation, which is higher than that of any earlier process with the same name.
     pub(crate) boot: u64,
-    /// Where other peers reach this one, as they know it.
+    /// This peer's advertised address.
     pub(crate) addr: SocketAddr,
-    /// The mesh's name; messages of another one are refused.
+    /// The mesh name. Messages from other meshes are rejected.
     pub(crate) cluster: String,
-    /// The first facts about this peer.
+    /// This peer's initial metadata.
     pub(crate) facts: Vec<(String, String)>,
-    /// Called when there is something to send.
+    /// Called when a section is ready to be sent.
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// How fast things go; tests go faster.
+/// Timing parameters, which tests shorten.
 #[derive(Clone, Copy, Debug)]
 struct Tuning {
     gossip_interval: Duration,
-    /// First wait before a task that died is started again; doubles up to [`RESTART_WAIT_MAX`].
+    /// Initial delay before restarting a failed task. Doubles up to [`RESTART_BACKOFF_MAX`].
     restart_wait: Duration,
 }
 
-/// A member that kills the task with every message costs one restart in five minutes.
+/// Maximum restart delay. A member whose every message crashes the task causes one restart every
+/// five minutes.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(300);
 
 impl Default for Tuning {
@@ -89,7 +92,8 @@ impl Default for Tuning {
     }
 }
 
-/// Takes any bytes as sections of members, one after another, as far as chitchat's own decoder.
+/// Returns a fuzz target that passes each input through reassembly, the framing check and
+/// chitchat's decoder.
 pub(crate) fn any_sections() -> impl FnMut(&[u8]) {
     use chitchat::{ChitchatMessage, Deserializable as _};
 
@@ -104,16 +108,18 @@ pub(crate) fn any_sections() -> impl FnMut(&[u8]) {
         if let fragment::Joined::Message(message) = whole.push(from, bytes)
             && framing::admits(&message)
         {
-            // A message or an error; what it says is for the task that is watched.
+            // Decoding may fail but must not panic. Message handling is not fuzzed, because it runs
+            // in the supervised task.
             let _ = ChitchatMessage::deserialize(&mut &message[..]);
         }
     }
 }
 
-/// Facts about all peers, spread by gossip: they arrive in tens of seconds, and may be old or absent.
+/// A handle to the gossiped metadata of all peers.
 ///
-/// All methods but [`Directory::shutdown`] return at once.
-/// Dropping it stops its tasks soon; `shutdown` waits for them.
+/// Metadata takes tens of seconds to propagate and may be outdated or missing. All methods except
+/// [`Directory::shutdown`] return immediately. Dropping the handle signals its tasks to stop;
+/// `shutdown` also waits for them.
 #[derive(Debug)]
 pub(crate) struct Directory {
     node_id: String,
@@ -125,13 +131,13 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Starts the directory's tasks on the current tokio runtime.
+    /// Starts the directory's tasks on the current Tokio runtime.
     ///
-    /// # Errors
-    /// [`InvalidFact`] when the name or one of the facts is not within the limits.
+    /// Fails if the peer's name or initial metadata exceeds the limits.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    ///
+    /// Panics if called outside a Tokio runtime.
     pub(crate) fn start(config: DirectoryConfig) -> Result<Self, InvalidFact> {
         Self::start_tuned(config, Tuning::default())
     }
@@ -158,8 +164,8 @@ impl Directory {
         })
     }
 
-    /// Takes in a directory section that came from `from`. When too many wait it is dropped and
-    /// counted: gossip repeats itself.
+    /// Queues a section received from `from`. If the queue is full, the section is dropped and
+    /// counted; later gossip rounds make up for it.
     pub(crate) fn handle(&self, from: SocketAddr, section: &[u8]) {
         if section.len() > SECTION_BYTES_MAX {
             self.shared.counters.sections_malformed.add(1);
@@ -168,13 +174,14 @@ impl Directory {
         }
     }
 
-    /// The next section to send and where to; `None` when there is none now.
+    /// Returns the next outgoing section and its destination, if any.
     pub(crate) fn poll_transmit(&self) -> Option<(SocketAddr, Vec<u8>)> {
         lock(&self.outbox).try_recv().ok()
     }
 
-    /// Waits for the next section to send; `None` after [`Directory::shutdown`]. Safe to cancel.
-    /// Only one task may wait at a time.
+    /// Waits for the next outgoing section. Returns `None` after [`Directory::shutdown`].
+    ///
+    /// This method is cancel safe. Only one task may wait at a time.
     #[cfg(test)]
     pub(crate) async fn next_transmit(&self) -> Option<(SocketAddr, Vec<u8>)> {
         std::future::poll_fn(|context| match lock(&self.outbox).poll_recv(context) {
@@ -184,8 +191,10 @@ impl Directory {
         .await
     }
 
-    /// A peer came up at `addr`: contacts it, at most three peers a second, and again until its facts
-    /// have come or it did not answer a few times.
+    /// Schedules gossip with a peer that has come up at `addr`.
+    ///
+    /// At most three peers are contacted per second. Each is retried a few times until its metadata
+    /// arrives.
     pub(crate) fn contact(&self, addr: SocketAddr) {
         if addr == self.addr {
             return;
@@ -202,16 +211,15 @@ impl Directory {
         }
     }
 
-    /// Sets a fact about this peer; setting it to what it is costs nothing.
-    ///
-    /// # Errors
-    /// [`InvalidFact`]; nothing has changed then.
+    /// Sets a metadata entry of this peer. Setting the current value again causes no traffic, and
+    /// an invalid entry changes nothing.
     pub(crate) fn set(&self, key: &str, value: &str) -> Result<(), InvalidFact> {
         self.shared.wish(|wishes| metadata::put(&mut wishes.own, key, value))
     }
 
-    /// What is known about a peer: the facts of its newest lifetime. Empty when nothing is known,
-    /// which says nothing about whether it is alive.
+    /// Returns the metadata of a peer's newest generation.
+    ///
+    /// The map is empty if none has been received, which does not imply that the peer is down.
     #[must_use]
     pub(crate) fn facts(&self, node_id: &str) -> BTreeMap<String, String> {
         if node_id == self.node_id {
@@ -225,18 +233,20 @@ impl Directory {
             .map_or_else(BTreeMap::new, |entry| BTreeMap::clone(&entry.facts))
     }
 
-    /// Counters since the start, and what is held now.
+    /// Returns the cumulative counters and the current size of the directory.
     #[must_use]
     pub(crate) fn stats(&self) -> DirectoryStats {
         self.shared.stats()
     }
 
-    /// Stops the directory and waits until its tasks have ended, a second or two at most.
+    /// Stops the directory and waits for its tasks to finish, which takes at most about two
+    /// seconds.
     pub(crate) async fn shutdown(&self) {
         self.shared.wish(|wishes| wishes.stop = true);
         let task = lock(&self.task).take();
         if let Some(task) = task {
-            // An error would be its panic, which the hook has reported; there is nothing to undo.
+            // An error means that the task panicked. The panic hook has reported it, and there is
+            // nothing to clean up.
             let _ = task.await;
         }
     }
@@ -248,7 +258,8 @@ impl Drop for Directory {
     }
 }
 
-/// No code that can panic runs under our locks, so a poisoned one holds a sound value.
+/// Locks a mutex, ignoring poisoning. No code that can panic runs under this module's locks, so the
+/// value is always consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,9 +12,10 @@ use super::lock;
 use super::metadata::Book;
 use super::stats::{Counters, DirectoryStats};
 
-/// What callers want done, set at any time, picked up when the supervisor wakes.
+/// Commands from the handle, which the supervisor applies when it next wakes.
 #[derive(Debug)]
 pub(super) struct Wishes {
+    /// The desired metadata of this peer.
     pub(super) own: BTreeMap<String, String>,
     pub(super) contacts: VecDeque<SocketAddr>,
     pub(super) stop: bool,
@@ -26,12 +27,12 @@ impl Wishes {
     }
 }
 
-/// What the handle, the supervisor and chitchat's socket share.
+/// The state shared between the directory's tasks.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) counters: Counters,
     pub(super) book: ArcSwap<Book>,
-    /// Chitchat's state may have moved.
+    /// Signaled when chitchat's state may have changed.
     pub(super) moved: Notify,
     wishes: Mutex<Wishes>,
     pub(super) wished: Notify,
@@ -54,7 +55,7 @@ impl Shared {
         lock(&self.wishes)
     }
 
-    /// Changes the wishes and wakes the supervisor.
+    /// Updates the commands and wakes the supervisor.
     pub(super) fn wish<T>(&self, change: impl FnOnce(&mut Wishes) -> T) -> T {
         let result = change(&mut self.wishes());
         self.wished.notify_one();
@@ -62,7 +63,7 @@ impl Shared {
     }
 
     pub(super) fn next_message_id(&self) -> u32 {
-        // Relaxed: only needs to differ from the others, which an atomic add gives by itself.
+        // Relaxed: IDs only need to be unique, which the atomic increment guarantees.
         self.message_id.fetch_add(1, Ordering::Relaxed)
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::shared::Shared;
 use super::{fragment, framing, lock};
 
-/// Hands its one [`MeshSocket`] to chitchat.
+/// A transport that hands its single [`MeshSocket`] to chitchat.
 pub(super) struct MeshTransport(Mutex<Option<MeshSocket>>);
 
 impl MeshTransport {
@@ -38,7 +38,7 @@ pub(super) struct MeshSocket {
     pub(super) shared: Arc<Shared>,
     pub(super) messages: mpsc::Receiver<(SocketAddr, Vec<u8>)>,
     pub(super) outbox: mpsc::Sender<(SocketAddr, Vec<u8>)>,
-    /// Called when the outbox has something.
+    /// Called after sections are added to the outbox.
     pub(super) wake: Arc<dyn Fn() + Send + Sync>,
 }
 
@@ -51,7 +51,7 @@ impl Socket for MeshSocket {
             counters.outbox_too_long.add(1);
             return Ok(());
         };
-        // All sections or none: a part of a message is of no use to anyone.
+        // Reserve capacity for all sections at once, because a partial message is useless.
         match self.outbox.try_reserve_many(sections.len()) {
             Ok(permits) => {
                 counters.messages_out.add(1);
@@ -67,10 +67,10 @@ impl Socket for MeshSocket {
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        // Chitchat comes back here after each message and each round, so its state may have moved.
+        // Chitchat calls this after every message and gossip round, so its state may have changed.
         self.shared.moved.notify_one();
         loop {
-            // Safe to cancel: nothing is awaited between taking a message and returning it.
+            // Cancel safe: there is no await point between dequeuing a message and returning it.
             let Some((from, bytes)) = self.messages.recv().await else {
                 anyhow::bail!("metadata gossip has stopped");
             };

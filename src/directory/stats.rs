@@ -2,13 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A counter that anyone may add to.
+/// A thread-safe monotonic counter.
 #[derive(Debug, Default)]
 pub(super) struct Counter(AtomicU64);
 
 impl Counter {
     pub(super) fn add(&self, n: u64) {
-        // Relaxed: a statistic, nothing is published through it.
+        // Relaxed: the counter does not synchronize any other data.
         self.0.fetch_add(n, Ordering::Relaxed);
     }
 
@@ -22,14 +22,14 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub(super) struct Counters { $(pub(super) $name: Counter),* }
 
-        /// What the directory did since its start, and what it holds.
+        /// Cumulative counters and the current size of the directory.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub(crate) struct DirectoryStats {
             $($(#[$doc])* pub(crate) $name: u64,)*
-            /// Nodes with facts, held now.
+            /// Nodes whose metadata is currently stored.
             pub(crate) nodes: u64,
-            /// Bytes of their facts, held now.
+            /// Total size of the stored metadata.
             pub(crate) fact_bytes: u64,
         }
 
@@ -42,36 +42,37 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Sections that were read.
+    /// Sections processed.
     sections_in,
-    /// Sections handed out to be sent.
+    /// Sections queued for sending.
     sections_out,
-    /// Sections that are no chunk of a message, or contradict the chunks before.
+    /// Sections that are not valid fragments or are inconsistent with earlier ones.
     sections_malformed,
-    /// Sections dropped because too many waited.
+    /// Sections dropped because the inbox was full.
     inbox_dropped,
-    /// Messages put together and handed to chitchat.
+    /// Messages reassembled and passed to chitchat.
     messages_in,
-    /// Messages chitchat sent.
+    /// Messages sent by chitchat.
     messages_out,
-    /// Messages that are not chitchat's, or would unpack to too much.
+    /// Messages that failed to decode or exceeded the decompression limit.
     messages_malformed,
-    /// Whole messages dropped because chitchat was behind.
+    /// Reassembled messages dropped because chitchat's queue was full.
     messages_dropped,
     /// Messages not sent because the outbox was full.
     outbox_dropped,
-    /// Messages not sent because they are longer than 64 chunks: too many peers for the directory.
+    /// Messages not sent because they exceed the fragment limit, which means that the mesh has too
+    /// many peers for the directory.
     outbox_too_long,
-    /// Unfinished messages given up for newer ones.
+    /// Partial messages evicted in favor of newer ones.
     partials_evicted,
-    /// Peers not contacted because too many waited; gossip finds them.
+    /// Peers not contacted because the contact queue was full. Gossip discovers them later.
     contacts_refused,
-    /// Times that chitchat's task died, or had grown too large, and was started anew.
+    /// Restarts of chitchat's task after it failed or exceeded a size limit.
     restarts,
 }
 
 impl DirectoryStats {
-    /// What was dropped or refused, by reason.
+    /// Returns the drop counts by reason.
     pub(crate) fn drops(&self) -> Vec<(&'static str, u64)> {
         vec![
             ("malformed", self.sections_malformed + self.messages_malformed),

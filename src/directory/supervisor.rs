@@ -21,38 +21,40 @@ use super::socket::{MeshSocket, MeshTransport};
 use super::{CONTACTS_MAX, DirectoryConfig, GRACE, RESTART_WAIT_MAX, Tuning};
 use crate::log;
 
-/// Peers are contacted this far apart: three a second, so that a mesh coming up does not flood a joiner.
+/// Minimum interval between contacts. Three per second keeps a starting mesh from flooding a
+/// joining peer.
 const CONTACT_SPACING: Duration = Duration::from_millis(334);
-/// How often a peer that does not answer is contacted; then gossip has to find it.
+/// Maximum attempts to contact an unresponsive peer, after which gossip has to discover it.
 const CONTACT_TRIES_MAX: u8 = 5;
-/// The book is rewritten at most this often, however fast messages come.
+/// Minimum interval between snapshot rebuilds, regardless of the message rate.
 const BOOK_DELAY: Duration = Duration::from_millis(200);
-/// Messages waiting for chitchat, 1 MiB at most; it is behind then, and more are dropped.
+/// Maximum messages queued for chitchat (at most 1 MiB). Further messages are dropped.
 const MESSAGES_MAX: usize = 16;
-/// Node states held, old generations included: a digest of more would not fit a message, and
-/// chitchat fails on making one. Beyond it chitchat starts anew with nothing.
+/// Maximum node states, including old generations. A larger digest would not fit in a message,
+/// which makes chitchat fail. Exceeding the limit restarts chitchat with empty state.
 const STATES_MAX: usize = 1100;
-/// Bytes of facts held: a thousand peers with 64 KiB each. Beyond it chitchat starts anew.
+/// Maximum total metadata size: 64 KiB for each of 1,000 peers. Exceeding it restarts chitchat.
 const BYTES_MAX: usize = 64 << 20;
-/// Chitchat stops within one message; this is for one that hangs.
+/// Timeout for stopping chitchat. It normally stops after the current message, so this only matters
+/// if it hangs.
 const STOP_WAIT: Duration = Duration::from_secs(1);
-/// A life as long as this was a good one: the wait before the next restart is short again.
+/// Uptime after which the restart backoff is reset.
 const GOOD_LIFE: Duration = Duration::from_secs(600);
 
-/// A peer to contact.
+/// Retry state for a peer that is being contacted.
 #[derive(Clone, Copy, Debug)]
 struct Contact {
     due: Instant,
     tries: u8,
 }
 
-/// Why one life of chitchat ended.
+/// The reason that a chitchat instance exited.
 enum Ended {
     Stopped,
     Died(String),
 }
 
-/// The task that runs chitchat and starts it anew when it dies.
+/// The task that runs chitchat and restarts it on failure.
 pub(super) struct Supervisor {
     config: DirectoryConfig,
     tuning: Tuning,
@@ -61,7 +63,7 @@ pub(super) struct Supervisor {
     outbox: mpsc::Sender<(SocketAddr, Vec<u8>)>,
     join: Reassembler,
     contacts: BTreeMap<SocketAddr, Contact>,
-    /// No peer is contacted earlier than this.
+    /// The earliest time of the next contact, for rate limiting.
     contact_from: Instant,
 }
 
@@ -73,8 +75,9 @@ impl Supervisor {
         inbox: mpsc::Receiver<(SocketAddr, Vec<u8>)>,
         outbox: mpsc::Sender<(SocketAddr, Vec<u8>)>,
     ) -> Self {
-        // A process that takes over an address begins elsewhere, so that chunks of its messages
-        // and of its predecessor's are not put together. The low bits differ between boots.
+        // Derive the first message ID from the generation, so that fragments from a previous
+        // process at the same address are not combined with ours. The low bits differ between
+        // generations.
         let first_id = (config.boot as u32).wrapping_mul(0x9e37_79b9);
         shared.message_id.store(first_id, Ordering::Relaxed);
         Self {
@@ -89,7 +92,7 @@ impl Supervisor {
         }
     }
 
-    /// Runs until it is told to stop or its handle is gone.
+    /// Runs until a stop is requested or the handle is dropped.
     pub(super) async fn run(mut self) {
         let mut wait = self.tuning.restart_wait;
         let mut generation = self.config.boot;
@@ -113,7 +116,7 @@ impl Supervisor {
         }
     }
 
-    /// Waits; true if it was told to stop meanwhile.
+    /// Sleeps for `backoff`. Returns `true` early if a stop is requested.
     async fn rest(&self, wait: Duration) -> bool {
         let until = Instant::now() + wait;
         loop {
@@ -127,7 +130,8 @@ impl Supervisor {
         }
     }
 
-    /// After a new start no peer is known: contacts those that the last book knew.
+    /// Clears the snapshot and schedules a contact with each peer in it, because a restarted
+    /// chitchat knows no peers.
     fn contact_known(&mut self) {
         let now = Instant::now();
         let book = self.shared.book.swap(Arc::default());
@@ -138,7 +142,7 @@ impl Supervisor {
         }
     }
 
-    /// One life of chitchat.
+    /// Runs one chitchat instance until it fails or is stopped.
     async fn live(&mut self, generation: u64) -> Ended {
         let (messages, messages_out) = mpsc::channel(MESSAGES_MAX);
         let transport = MeshTransport::new(MeshSocket {
@@ -155,7 +159,8 @@ impl Supervisor {
         let died = chitchat.termination_watcher();
         tokio::pin!(died);
         let mut book_at = None;
-        // Wishes may have come before this life: look once without being woken.
+        // Commands may have been issued before this instance started, so process them once up
+        // front.
         self.shared.wished.notify_one();
         let ended = loop {
             let contact_at = self.contact_at();
@@ -187,7 +192,8 @@ impl Supervisor {
                 () = at(contact_at) => self.contact(&chitchat),
             }
         };
-        // An error is the death that is reported already, or a hang; it ends with its queues.
+        // An error is either the failure that is already being reported or a hang. A hung task ends
+        // when its queues close.
         let _ = timeout(STOP_WAIT, chitchat.shutdown()).await;
         ended
     }
@@ -199,10 +205,10 @@ impl Supervisor {
             cluster_id: self.config.cluster.clone(),
             gossip_interval: interval,
             listen_addr: self.config.addr,
-            // Contacts come from the member list; a seed list here would be a second opinion.
+            // Contacts come from the member list. Seeds would be a second, competing source.
             seed_nodes: Vec::new(),
-            // It chooses gossip partners, nothing else: samples of a few minutes are enough, and
-            // they are held for each of a thousand peers.
+            // The detector only selects gossip partners. A few minutes of samples are enough, and
+            // they are stored for each of up to 1,000 peers.
             failure_detector_config: FailureDetectorConfig {
                 phi_threshold: 8.0,
                 sampling_window_size: 32,
@@ -249,8 +255,8 @@ impl Supervisor {
                 self.shared.counters.contacts_refused.add(1);
             }
         }
-        // A member that spoke in our name can have left our own state with a version that cannot
-        // rise any more; setting a fact panics then, and it is this task that calls.
+        // A member that impersonates this peer can push our version to its maximum. Setting an
+        // entry then panics, and it does so on this task rather than chitchat's.
         let set = |chitchat: &mut chitchat::Chitchat| {
             catch_unwind(AssertUnwindSafe(|| {
                 let state = chitchat.self_node_state();
@@ -281,7 +287,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// When the next peer is to be contacted.
+    /// Returns when the next contact is due.
     fn contact_at(&self) -> Option<Instant> {
         let due = self.contacts.values().map(|contact| contact.due).min()?;
         Some(due.max(self.contact_from))
@@ -292,7 +298,8 @@ impl Supervisor {
         let Some((&addr, &Contact { tries, .. })) = next else {
             return;
         };
-        // The first time is unconditional: what is known may be of the peer's last lifetime.
+        // Always make the first attempt, because the stored metadata may be from the peer's
+        // previous generation.
         let answered = tries > 0 && self.shared.book.load().knows(addr);
         if answered || tries >= CONTACT_TRIES_MAX {
             self.contacts.remove(&addr);
@@ -308,7 +315,7 @@ impl Supervisor {
     }
 }
 
-/// Sleeps until then, or for ever.
+/// Sleeps until `deadline`, or forever if there is none.
 async fn at(when: Option<Instant>) {
     match when {
         Some(when) => sleep_until(when).await,

@@ -28,7 +28,7 @@ fn start(n: usize, facts: &[(&str, &str)]) -> Directory {
     Directory::start_tuned(config, FAST).unwrap()
 }
 
-/// Directories, with a task each that carries its sections and loses some.
+/// An in-memory network, with one task per directory that forwards its sections and drops some.
 struct Net {
     nodes: Vec<Arc<Directory>>,
     pumps: Vec<JoinHandle<()>>,
@@ -43,7 +43,8 @@ impl Net {
                 let (nodes, count) = (nodes.clone(), Arc::clone(&count));
                 tokio::spawn(async move {
                     while let Some((to, section)) = nodes[n].next_transmit().await {
-                        // An odd multiplier spreads the counter: the same losses in every run.
+                        // Hash the counter with an odd multiplier, so that every run has the same
+                        // loss pattern.
                         let dice =
                             count.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9) >> 7;
                         let to = usize::from(to.port()) - 7000;
@@ -70,7 +71,7 @@ impl Net {
 async fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !done() {
-        assert!(begin.elapsed() < DEADLINE, "not within {DEADLINE:?}: {what}");
+        assert!(begin.elapsed() < DEADLINE, "timed out after {DEADLINE:?}: {what}");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -87,11 +88,11 @@ async fn five_directories_agree_despite_loss() {
             (0..5).all(|n| node.facts(&format!("node-{n}")).get(key) == Some(&value(n)))
         })
     };
-    wait_for("first facts everywhere", || agree("zone", &|n| format!("z{n}"))).await;
+    wait_for("initial metadata converges", || agree("zone", &|n| format!("z{n}"))).await;
     for node in &net.nodes {
         node.set("role", "cache").unwrap();
     }
-    wait_for("changed facts everywhere", || agree("role", &|_| "cache".to_owned())).await;
+    wait_for("updated metadata converges", || agree("role", &|_| "cache".to_owned())).await;
     let stats = net.nodes[0].stats();
     assert_eq!((stats.nodes, stats.restarts, stats.messages_malformed), (5, 0, 0));
     net.shutdown().await;
@@ -102,7 +103,7 @@ async fn a_node_with_very_many_facts_arrives_whole() {
     let net = Net::new(vec![start(0, &[]), start(1, &[])], 1);
     let mut random = 1_u64;
     for n in 0..200 {
-        // Values that do not compress: about 120 kB, more than one message takes.
+        // About 120 kB of incompressible values, which is more than one message holds.
         let value: String = (0..600)
             .map(|_| {
                 random ^= random << 13;
@@ -114,7 +115,7 @@ async fn a_node_with_very_many_facts_arrives_whole() {
         net.nodes[0].set(&format!("fact-{n}"), &value).unwrap();
     }
     net.nodes[0].contact(addr(1));
-    wait_for("200 facts", || net.nodes[1].facts("node-0").len() == 200).await;
+    wait_for("all entries arrive", || net.nodes[1].facts("node-0").len() == 200).await;
     assert_eq!(net.nodes[1].facts("node-0"), net.nodes[0].facts("node-0"));
     assert!(net.nodes[1].stats().sections_in > 100);
     net.shutdown().await;
@@ -125,7 +126,7 @@ async fn garbage_is_counted_and_changes_nothing() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[("role", "b")])], 0);
     net.nodes[0].contact(addr(1));
     let known = || net.nodes[0].facts("node-1").contains_key("role");
-    wait_for("the two know each other", known).await;
+    wait_for("metadata arrives", known).await;
 
     let node = &net.nodes[0];
     node.handle(addr(9), &[]);
@@ -136,14 +137,14 @@ async fn garbage_is_counted_and_changes_nothing() {
             node.handle(addr(9), &section);
         }
     }
-    wait_for("all are counted", || {
+    wait_for("malformed input is counted", || {
         let stats = node.stats();
         (stats.sections_malformed, stats.messages_malformed) == (3, 3)
     })
     .await;
     assert_eq!(node.stats().restarts, 0);
     net.nodes[1].set("role", "c").unwrap();
-    wait_for("facts still flow", || node.facts("node-1")["role"] == "c").await;
+    wait_for("gossip continues", || node.facts("node-1")["role"] == "c").await;
     net.shutdown().await;
 }
 
@@ -152,9 +153,9 @@ async fn a_message_that_kills_chitchat_is_survived() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[("role", "b")])], 0);
     net.nodes[0].contact(addr(1));
     let known = || net.nodes[0].facts("node-1").contains_key("role");
-    wait_for("the two know each other", known).await;
+    wait_for("metadata arrives", known).await;
 
-    // A key that does not begin with ASCII: chitchat slices it inside a character.
+    // Chitchat slices a key after its first byte, which panics on a multi-byte character.
     let kill = ack(&[
         Op::Node { name: "node-0", generation: 1, addr: addr(0) },
         Op::Fact { key: "\u{e9}", value: "x", version: 900 },
@@ -162,9 +163,9 @@ async fn a_message_that_kills_chitchat_is_survived() {
     for section in fragment::split(1, &kill).unwrap() {
         net.nodes[0].handle(addr(9), &section);
     }
-    wait_for("the death is counted", || net.nodes[0].stats().restarts == 1).await;
+    wait_for("the restart is counted", || net.nodes[0].stats().restarts == 1).await;
     net.nodes[0].set("role", "again").unwrap();
-    wait_for("it knows the other again, and is known", || {
+    wait_for("gossip resumes in both directions", || {
         known() && net.nodes[1].facts("node-0").get("role").is_some_and(|role| role == "again")
     })
     .await;
@@ -176,7 +177,7 @@ async fn a_message_that_kills_chitchat_is_survived() {
 async fn a_version_that_cannot_rise_is_survived() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[])], 0);
     net.nodes[0].contact(addr(1));
-    wait_for("it is known", || net.nodes[1].facts("node-0").contains_key("role")).await;
+    wait_for("metadata arrives", || net.nodes[1].facts("node-0").contains_key("role")).await;
     let forged = ack(&[
         Op::Node { name: "node-0", generation: 1, addr: addr(0) },
         Op::Fact { key: "role", value: "forged", version: u64::MAX },
@@ -185,16 +186,16 @@ async fn a_version_that_cannot_rise_is_survived() {
         net.nodes[0].handle(addr(9), &section);
     }
     let before = net.nodes[0].stats().messages_in;
-    wait_for("it was read", || net.nodes[0].stats().messages_in > before).await;
-    // The next fact panics inside chitchat, on the task that sets it.
+    wait_for("the forged message is processed", || net.nodes[0].stats().messages_in > before).await;
+    // The next update panics inside chitchat, on the supervisor's task.
     let mut value = 0;
-    wait_for("its owner starts anew", || {
+    wait_for("chitchat restarts", || {
         value += 1;
         net.nodes[0].set("count", &value.to_string()).unwrap();
         net.nodes[0].stats().restarts == 1
     })
     .await;
-    wait_for("and is heard again", || net.nodes[1].facts("node-0").contains_key("count")).await;
+    wait_for("gossip resumes", || net.nodes[1].facts("node-0").contains_key("count")).await;
     assert_eq!(net.nodes[0].facts("node-0")["role"], "a");
     assert_eq!(net.nodes[1].facts("node-0")["role"], "a");
     net.shutdown().await;
@@ -213,7 +214,7 @@ async fn another_cluster_learns_nothing() {
     let net =
         Net::new(vec![start(0, &[("role", "a")]), Directory::start_tuned(other, FAST).unwrap()], 0);
     net.nodes[0].contact(addr(1));
-    wait_for("an answer came", || net.nodes[0].stats().messages_in > 2).await;
+    wait_for("a response arrives", || net.nodes[0].stats().messages_in > 2).await;
     assert!(net.nodes[1].facts("node-0").is_empty());
     net.shutdown().await;
 }
@@ -232,7 +233,7 @@ async fn limits_are_kept() {
     }
     assert!(matches!(node.set("one-more", "x"), Err(InvalidFact::TooMany { .. })));
     node.set("k0", "changed").unwrap();
-    // Nothing is read while this task does not yield, so the inbox fills.
+    // The supervisor cannot run until this task yields, so the inbox fills up.
     for _ in 0..INBOX_SECTIONS_MAX + 10 {
         node.handle(addr(1), &[1, 0, 0, 0, 0, 1, 1]);
     }
@@ -243,17 +244,18 @@ async fn limits_are_kept() {
     assert_eq!(node.stats().contacts_refused, 5);
     assert_eq!(node.poll_transmit(), None);
     node.shutdown().await;
-    while node.next_transmit().await.is_some() {} // ends: nobody is left to send
+    // This terminates because all senders have been dropped.
+    while node.next_transmit().await.is_some() {}
 }
 
-/// One step of a delta, as chitchat writes it.
+/// One operation of a delta, in chitchat's encoding.
 enum Op<'a> {
     Node { name: &'a str, generation: u64, addr: SocketAddr },
     Fact { key: &'a str, value: &'a str, version: u64 },
     Raw(Vec<u8>),
 }
 
-/// A chitchat ACK with these steps in one plain block.
+/// Encodes a chitchat ACK with `ops` in one uncompressed block.
 fn ack(ops: &[Op<'_>]) -> Vec<u8> {
     fn text(out: &mut Vec<u8>, text: &str) {
         out.extend_from_slice(&(text.len() as u16).to_le_bytes());
@@ -270,7 +272,7 @@ fn ack(ops: &[Op<'_>]) -> Vec<u8> {
                 block.push(4);
                 block.extend_from_slice(&ip.octets());
                 block.extend_from_slice(&addr.port().to_le_bytes());
-                block.extend_from_slice(&[0; 16]); // last collected version, from version
+                block.extend_from_slice(&[0; 16]); // last GC version, from version
             }
             Op::Fact { key, value, version } => {
                 block.push(1);

@@ -10,36 +10,37 @@ use quinn_udp::RecvMeta;
 
 use super::counters::Volume;
 
-/// How many messages one receive call may fill: what `quinn-udp` asks of one `recvmmsg`.
+/// Maximum messages per receive call, which is the `recvmmsg` batch size of `quinn-udp`.
 pub(super) const SLOTS: usize = 32;
 
-/// How many buffers are offered to a receive call at first, and all once it has filled these: to
-/// hand over a buffer costs something, and mostly one datagram comes at a time.
+/// Buffers passed to a receive call, unless the previous call filled all of its buffers. Each
+/// buffer adds overhead, and datagrams usually arrive one at a time.
 const SLOTS_AT_FIRST: usize = 4;
 
-/// Bytes per message. The longest UDP payload is 65,527 bytes and the kernel joins no more than
-/// that, so a buffer of this size is never filled to its end.
+/// Size of each buffer. The largest UDP payload is 65,527 bytes and GRO never coalesces more than
+/// that, so a buffer of this size is never completely filled.
 const SLOT_BYTES: usize = 64 * 1024;
 
 /// One received datagram, borrowed from the arena.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Received<'a> {
-    /// Who sent it. An IPv4 sender is an IPv4 address, on a dual-stack socket too.
+    /// The source address. IPv4 senders have an IPv4 address, even on a dual-stack socket.
     pub(crate) from: SocketAddr,
     /// The UDP payload.
     pub(crate) bytes: &'a [u8],
-    /// Whether the datagram may have been longer than its buffer, so that its end is missing.
+    /// Whether the datagram may have been truncated to fit its buffer.
     pub(crate) truncated: bool,
 }
 
-/// Buffers for one receive call. Two MiB of address space; pages are touched as they are needed.
+/// Buffers for one receive call. Reserves 2 MiB of address space, whose pages are touched on
+/// demand.
 #[derive(Debug)]
 pub(crate) struct RecvArena {
     bytes: Box<[u8]>,
     slot_bytes: usize,
     metas: [RecvMeta; SLOTS],
     messages: usize,
-    /// How many buffers the next receive call is offered.
+    /// The number of buffers to pass to the next receive call.
     offered: usize,
 }
 
@@ -50,12 +51,11 @@ impl Default for RecvArena {
 }
 
 impl RecvArena {
-    /// An empty arena.
     pub(crate) fn new() -> Self {
         Self::with_slot_bytes(SLOT_BYTES)
     }
 
-    /// An arena with smaller buffers, which is how a test sees a truncated datagram.
+    /// Creates an arena with a custom buffer size, which lets tests cause truncation.
     pub(super) fn with_slot_bytes(slot_bytes: usize) -> Self {
         Self {
             bytes: vec![0; slot_bytes * SLOTS].into_boxed_slice(),
@@ -66,10 +66,10 @@ impl RecvArena {
         }
     }
 
-    /// The datagrams of the last receive call, in the order they arrived.
+    /// Returns the datagrams of the last receive call in arrival order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Received<'_>> {
         self.messages().flat_map(|(meta, bytes)| {
-            // A message that fills its buffer to the last byte may have been longer.
+            // A message that fills its buffer exactly may have been truncated.
             let cut = bytes.len() == self.slot_bytes;
             let stride = meta.stride;
             let count = datagrams(meta, bytes);
@@ -85,13 +85,13 @@ impl RecvArena {
         })
     }
 
-    /// Forgets what was received.
+    /// Discards the received datagrams.
     pub(super) const fn clear(&mut self) {
         self.messages = 0;
     }
 
-    /// Lets `fill` write messages into the buffers that are offered, and their senders and lengths
-    /// into as many metas; it returns how many it filled.
+    /// Calls `fill` to receive messages into the buffers. It must store each message's source and
+    /// length in the matching `RecvMeta`, and return the number of messages.
     pub(super) fn fill<E>(
         &mut self,
         fill: impl FnOnce(ChunksExactMut<'_, u8>, &mut [RecvMeta]) -> Result<usize, E>,
@@ -111,7 +111,7 @@ impl RecvArena {
         Ok(filled)
     }
 
-    /// What the last receive call brought, and how many datagrams of it were cut.
+    /// Returns the traffic of the last receive call and the number of truncated datagrams.
     pub(super) fn volume(&self) -> (Volume, u64) {
         let mut volume = Volume::default();
         let mut truncated = 0;
@@ -128,12 +128,12 @@ impl RecvArena {
     }
 }
 
-/// How many datagrams a message holds. An empty one is one.
+/// Returns the number of datagrams in a message. An empty message is one empty datagram.
 fn datagrams(meta: &RecvMeta, bytes: &[u8]) -> usize {
     bytes.len().div_ceil(meta.stride.max(1)).max(1)
 }
 
-/// An IPv4 address that came through an IPv6 socket, as the IPv4 address it is.
+/// Converts an IPv4-mapped IPv6 address to IPv4.
 pub(super) const fn canonical(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V6(v6) if v6.ip().to_ipv4_mapped().is_some() => {

@@ -9,23 +9,23 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{iface, sys};
 
-/// Socket buffer asked for by default. A burst must fit while the owning task does something else:
-/// at 1,200 bytes, which the kernel accounts for as about 2,300, this holds some 1,800 packets.
+/// Default socket buffer size, which must absorb a burst while the socket's owner is busy. The
+/// kernel charges about 2,300 bytes for a 1,200-byte packet, so this holds roughly 1,800 packets.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// Multicast stays on its own network unless told otherwise.
+/// Default multicast TTL, which keeps datagrams on the local network.
 const MULTICAST_TTL: u32 = 1;
 
-/// How to open a port.
+/// Options for opening a UDP socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PortOptions {
-    /// Bytes of receive buffer to ask the kernel for.
+    /// The requested receive buffer size in bytes.
     pub(crate) recv_buffer: usize,
-    /// Bytes of send buffer to ask the kernel for.
+    /// The requested send buffer size in bytes.
     pub(crate) send_buffer: usize,
-    /// Use the portable path where a native one exists.
+    /// Whether to use portable I/O even if a native implementation exists.
     pub(crate) portable: bool,
-    /// How many routers a multicast datagram may pass, plus one.
+    /// The multicast TTL: one more than the number of routers that a datagram may cross.
     pub(crate) multicast_ttl: u32,
 }
 
@@ -40,17 +40,15 @@ impl Default for PortOptions {
     }
 }
 
-/// Socket buffers, in bytes as a program asks for them: Linux grants twice that, for its own
-/// bookkeeping, and the doubling is taken out here so that asked and granted can be compared.
+/// Requested and granted socket buffer sizes in bytes.
+///
+/// Linux doubles the requested size to allow for its own overhead. The granted sizes exclude that
+/// doubling, so that they are comparable with the requested ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Buffers {
-    /// Receive buffer asked for.
     pub(crate) recv_asked: usize,
-    /// Receive buffer granted.
     pub(crate) recv_granted: usize,
-    /// Send buffer asked for.
     pub(crate) send_asked: usize,
-    /// Send buffer granted.
     pub(crate) send_granted: usize,
 }
 
@@ -111,8 +109,10 @@ impl BindError {
     }
 }
 
-/// Opens and binds a non-blocking UDP socket. A `shared` one leaves its address to others too,
-/// which for a multicast group means that each of them gets a copy of every datagram.
+/// Opens and binds a non-blocking UDP socket.
+///
+/// If `shared` is set, other sockets may bind the same address. For a multicast group, each of them
+/// receives a copy of every datagram.
 pub(super) fn open(
     addr: SocketAddr,
     options: &PortOptions,
@@ -135,13 +135,13 @@ fn prepare(
     socket.set_nonblocking(true)?;
     if shared {
         socket.set_reuse_address(true)?;
-        // BSD systems give a copy to every socket only with this one. On Linux it would be wrong:
-        // there it spreads datagrams over the sockets.
+        // BSD systems need `SO_REUSEPORT` to deliver a copy to every socket. On Linux, it would
+        // load-balance datagrams across the sockets instead.
         #[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
         socket.set_reuse_port(true)?;
     }
     if addr.is_ipv6() {
-        // [::] means every address, IPv4 ones too; the system's default for this varies.
+        // Make `[::]` accept IPv4 too. The default varies between systems.
         socket.set_only_v6(!is_dual_stack(addr))?;
         socket.set_multicast_hops_v6(options.multicast_ttl)?;
         socket.set_multicast_loop_v6(true)?;
@@ -151,7 +151,8 @@ fn prepare(
         // Several peers may run on one host.
         socket.set_multicast_loop_v4(true)?;
     } else if is_dual_stack(addr) {
-        // Not every system has these on an IPv6 socket. There, a group wants a socket of its family.
+        // Some systems reject these options on an IPv6 socket. They need a socket of the same
+        // address family as the group.
         let _ = socket.set_multicast_ttl_v4(options.multicast_ttl);
         let _ = socket.set_multicast_loop_v4(true);
     }
@@ -160,15 +161,15 @@ fn prepare(
     set_buffers(socket, options)
 }
 
-/// Whether a socket bound to `addr` also serves IPv4 by mapped addresses.
+/// Returns `true` if a socket bound to `addr` also handles IPv4 through mapped addresses.
 pub(crate) const fn is_dual_stack(addr: SocketAddr) -> bool {
     matches!(addr.ip(), IpAddr::V6(ip) if ip.is_unspecified())
 }
 
-/// Asks for the buffers and reads back what was granted, which is often less: the system's limit
-/// (`net.core.rmem_max` on Linux) binds silently unless the process is privileged.
+/// Requests the buffer sizes and reads back the granted ones, which are often smaller. Unless the
+/// process is privileged, the system limit (`net.core.rmem_max` on Linux) silently caps them.
 fn set_buffers(socket: &Socket, options: &PortOptions) -> io::Result<Buffers> {
-    // Refusals show in what is read back.
+    // Errors are ignored, because a failure is visible in the sizes read back.
     if sys::force_recv_buffer(socket, options.recv_buffer).is_err() {
         let _ = socket.set_recv_buffer_size(options.recv_buffer);
     }

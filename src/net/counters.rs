@@ -9,60 +9,60 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// IPv4 header without options, and UDP header.
+/// Size of the IPv4 header (without options) and the UDP header.
 const HEADER_BYTES_V4: u64 = 20 + 8;
-/// IPv6 header without extensions, and UDP header.
+/// Size of the IPv6 header (without extensions) and the UDP header.
 const HEADER_BYTES_V6: u64 = 40 + 8;
 
-/// A copy of a port's counters. All of them only grow.
+/// A snapshot of a socket's monotonic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
     /// Datagrams received.
     pub(crate) packets_in: u64,
-    /// Their payload.
+    /// Payload bytes received.
     pub(crate) bytes_in: u64,
-    /// Their payload with IP and UDP headers.
+    /// Bytes received, including IP and UDP headers.
     pub(crate) wire_bytes_in: u64,
-    /// System calls that asked for datagrams, the empty-handed ones included.
+    /// Receive system calls, including those that returned no data.
     pub(crate) calls_in: u64,
     /// Datagrams that did not fit their buffer.
     pub(crate) truncated: u64,
-    /// Errors on receiving that were about some earlier datagram and were passed over.
+    /// Ignored receive errors that were caused by an earlier outgoing datagram.
     pub(crate) recv_errors: u64,
-    /// Datagrams the kernel took.
+    /// Datagrams accepted by the kernel.
     pub(crate) packets_out: u64,
-    /// Their payload.
+    /// Payload bytes sent.
     pub(crate) bytes_out: u64,
-    /// Their payload with IP and UDP headers.
+    /// Bytes sent, including IP and UDP headers.
     pub(crate) wire_bytes_out: u64,
-    /// System calls that offered datagrams, the refused ones included.
+    /// Send system calls, including failed ones.
     pub(crate) calls_out: u64,
-    /// How often the send buffer was full.
+    /// Sends that found the send buffer full.
     pub(crate) blocked: u64,
-    /// Destinations given up because the send buffer stayed full.
+    /// Destinations skipped because the send buffer stayed full.
     pub(crate) unsent: u64,
-    /// Destinations the kernel refused, by reason.
+    /// Destinations that the kernel rejected, by cause.
     pub(crate) errors: SendErrors,
 }
 
-/// Destinations the kernel refused, by reason. One refusal ends the run for that destination only.
+/// Send failures by cause. A failure aborts the transmit for that destination only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SendErrors {
-    /// Nobody listens there.
+    /// No socket is listening at the destination.
     pub(crate) refused: u64,
-    /// No route, host or network down.
+    /// There is no route, or the host or network is down.
     pub(crate) unreachable: u64,
-    /// Longer than the interface carries in one piece (datagrams are never fragmented).
+    /// The datagram exceeds the interface's MTU. IP fragmentation is disabled.
     pub(crate) too_large: u64,
     /// The kernel had no memory or queue space.
     pub(crate) no_buffers: u64,
-    /// Not permitted: a packet filter, or a broadcast address.
+    /// The send was not permitted, because of a packet filter or a broadcast address.
     pub(crate) denied: u64,
-    /// Anything else: a port of zero, an address of another family.
+    /// Any other error, such as port 0 or the wrong address family.
     pub(crate) other: u64,
 }
 
-/// Why a destination was refused.
+/// The cause of a send failure. See [`SendErrors`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SendErrorKind {
     Refused,
@@ -95,7 +95,6 @@ impl SendErrorKind {
 }
 
 impl SendErrors {
-    /// All of them.
     pub(crate) const fn total(&self) -> u64 {
         let Self { refused, unreachable, too_large, no_buffers, denied, other } = *self;
         refused + unreachable + too_large + no_buffers + denied + other
@@ -136,7 +135,7 @@ pub(super) struct Tally {
     other: AtomicU64,
 }
 
-/// Datagrams and bytes to be counted in one go.
+/// An amount of traffic, accumulated locally and added to the counters in one step.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Volume {
     pub(super) packets: u64,
@@ -145,7 +144,7 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    /// Adds `packets` datagrams with `bytes` of payload in all, to or from `peer`.
+    /// Adds `packets` datagrams exchanged with `peer`, whose payloads total `bytes`.
     pub(super) fn add(&mut self, peer: IpAddr, packets: usize, bytes: usize) {
         let header = if peer.is_ipv4() { HEADER_BYTES_V4 } else { HEADER_BYTES_V6 };
         self.packets += packets as u64;

@@ -7,38 +7,34 @@ use std::{
 
 use super::sys;
 
-/// Addresses set aside for documentation: nobody has them, so asking the routing table for the way
-/// there gives the way to everywhere else.
+/// Addresses reserved for documentation. No host uses them, so looking them up yields the default
+/// route.
 const ANYWHERE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
 const ANYWHERE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
 
-/// Any port: connecting a UDP socket sends nothing.
+/// An arbitrary port. Connecting a UDP socket sends no packets.
 const DISCARD_PORT: u16 = 9;
 
-/// An interface that has an address.
+/// A network interface with at least one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Interface {
-    /// Its name, as the operating system shows it.
+    /// The name assigned by the operating system.
     pub(crate) name: String,
-    /// Its index, by which groups are joined.
+    /// The interface index, which is used to join multicast groups.
     pub(crate) index: u32,
-    /// Its addresses.
     pub(crate) addresses: Vec<IpAddr>,
-    /// Whether it is up.
     pub(crate) is_up: bool,
-    /// Whether it leads nowhere but to this host.
     pub(crate) is_loopback: bool,
-    /// Whether it carries multicast.
+    /// Whether the interface supports multicast.
     pub(crate) is_multicast: bool,
 }
 
 impl Interface {
-    /// Whether it has an address of the family of `other`.
+    /// Returns `true` if the interface has an address of the same family as `other`.
     pub(super) fn has_family(&self, other: IpAddr) -> bool {
         self.addresses.iter().any(|ip| ip.is_ipv4() == other.is_ipv4())
     }
 
-    /// Its first IPv4 address.
     pub(super) fn first_v4(&self) -> Option<Ipv4Addr> {
         self.addresses.iter().find_map(|ip| match ip {
             IpAddr::V4(v4) => Some(*v4),
@@ -76,10 +72,7 @@ pub enum AdvertiseError {
     },
 }
 
-/// The interfaces that have an address, in the operating system's order.
-///
-/// # Errors
-/// When the operating system does not tell.
+/// Lists the interfaces that have an address, in the operating system's order.
 pub(crate) fn interfaces() -> io::Result<Vec<Interface>> {
     let mut found: Vec<Interface> = Vec::new();
     for entry in if_addrs::get_if_addrs()? {
@@ -103,7 +96,7 @@ pub(crate) fn interfaces() -> io::Result<Vec<Interface>> {
     Ok(found)
 }
 
-/// The interfaces in one line, for error texts.
+/// Formats interfaces on one line for error messages.
 pub(super) fn describe(interfaces: &[Interface]) -> String {
     if interfaces.is_empty() {
         return "none".to_owned();
@@ -115,17 +108,16 @@ pub(super) fn describe(interfaces: &[Interface]) -> String {
     interfaces.iter().map(describe_one).collect::<Vec<_>>().join(", ")
 }
 
-/// The address others reach a socket by that is bound to `bind`: `bind` itself, or, where that
-/// means every address, the one that faces the default route, else the first of an interface that
-/// is up, else loopback. Never unspecified. The port is `bind`'s.
+/// Returns the address to advertise for a socket bound to `bind`.
 ///
-/// # Errors
-/// When no interface has an address that would do.
+/// This is `bind` itself unless it is a wildcard. A wildcard is replaced with the source address of
+/// the default route, or else the first address of an interface that is up, or else loopback. The
+/// port is unchanged. Fails if no interface has a suitable address.
 pub(crate) fn advertise_for(bind: SocketAddr) -> Result<SocketAddr, AdvertiseError> {
     if !bind.ip().is_unspecified() {
         return Ok(bind);
     }
-    // [::] serves IPv4 as well.
+    // A socket bound to `[::]` also handles IPv4.
     let facing = match bind.ip() {
         IpAddr::V4(_) => facing(ANYWHERE_V4),
         IpAddr::V6(_) => facing(ANYWHERE_V6).or_else(|| facing(ANYWHERE_V4)),
@@ -139,9 +131,10 @@ pub(crate) fn advertise_for(bind: SocketAddr) -> Result<SocketAddr, AdvertiseErr
         .ok_or_else(|| AdvertiseError::NoAddress { bind, interfaces: describe(&interfaces) })
 }
 
-/// Every address by which others may reach a socket that is bound to `bind`, the one that
-/// [`advertise_for`] prefers first. Empty while the host has no network; not asked of a socket that is
-/// bound to one address.
+/// Returns all addresses at which other hosts may reach a socket bound to the wildcard address
+/// `bind`, starting with the one that [`advertise_for`] selects.
+///
+/// The list is empty while the host has no network.
 pub(crate) fn reachable_at(bind: SocketAddr) -> Vec<SocketAddr> {
     let found = if_addrs::get_if_addrs().unwrap_or_default();
     let usable = |ip: &IpAddr| is_reachable_by_others(*ip) && (bind.is_ipv6() || ip.is_ipv4());
@@ -152,13 +145,14 @@ pub(crate) fn reachable_at(bind: SocketAddr) -> Vec<SocketAddr> {
     found.into_iter().map(|ip| SocketAddr::new(ip, bind.port())).collect()
 }
 
-/// Whether this host has an address.
+/// Returns `true` if `ip` is assigned to this host.
 pub(crate) fn is_here(ip: IpAddr) -> bool {
     let bound = UdpSocket::bind((ip, 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// The address a datagram to `destination` would leave from, if there is a way there.
+/// Returns the source address of the route to `destination`, unless there is no route or other
+/// hosts cannot reach that address.
 pub(crate) fn facing(destination: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = match destination {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -170,7 +164,7 @@ pub(crate) fn facing(destination: IpAddr) -> Option<IpAddr> {
     (!ip.is_unspecified() && is_reachable_by_others(ip)).then_some(ip)
 }
 
-/// The first address of an interface that is up, those of loopback last.
+/// Returns the first suitable address of an interface that is up, using loopback as a last resort.
 fn choose(bind: SocketAddr, interfaces: &[Interface]) -> Option<IpAddr> {
     let of = |loopback: bool| {
         interfaces
@@ -188,7 +182,8 @@ fn choose(bind: SocketAddr, interfaces: &[Interface]) -> Option<IpAddr> {
     prefer(of(false).collect()).or_else(|| prefer(of(true).collect()))
 }
 
-/// Link-local addresses mean nothing without an interface, which differs from host to host.
+/// Returns `false` for loopback and link-local addresses. A link-local address is only usable with
+/// an interface index, which differs between hosts.
 const fn is_reachable_by_others(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
@@ -202,7 +197,7 @@ mod tests {
 
     fn interface(name: &str, is_up: bool, addresses: &[&str]) -> Interface {
         let addresses: Vec<IpAddr> =
-            addresses.iter().map(|text| text.parse().expect("an address")).collect();
+            addresses.iter().map(|text| text.parse().expect("valid address")).collect();
         Interface {
             name: name.to_owned(),
             index: 1,
@@ -214,19 +209,19 @@ mod tests {
     }
 
     fn bind(text: &str) -> SocketAddr {
-        text.parse().expect("an address")
+        text.parse().expect("valid address")
     }
 
     #[test]
     fn a_bound_address_is_advertised_as_it_is() {
         let address = bind("127.0.0.1:7946");
-        assert_eq!(advertise_for(address).expect("an address"), address);
+        assert_eq!(advertise_for(address).expect("advertised address"), address);
     }
 
     #[test]
     fn an_unspecified_address_is_never_advertised() {
         for text in ["0.0.0.0:7946", "[::]:7946"] {
-            let advertised = advertise_for(bind(text)).expect("an address");
+            let advertised = advertise_for(bind(text)).expect("advertised address");
             assert!(!advertised.ip().is_unspecified(), "{text} gave {advertised}");
             assert_eq!(advertised.port(), 7946);
         }
@@ -238,7 +233,7 @@ mod tests {
             let all = reachable_at(bind(text));
             assert!(all.iter().all(|addr| !addr.ip().is_loopback() && addr.port() == 7946));
             if let Some(first) = all.first() {
-                assert_eq!(*first, advertise_for(bind(text)).expect("an address"));
+                assert_eq!(*first, advertise_for(bind(text)).expect("advertised address"));
             }
         }
     }
@@ -263,7 +258,7 @@ mod tests {
 
     #[test]
     fn loopback_is_listed_once_with_all_its_addresses() {
-        let all = interfaces().expect("a list");
+        let all = interfaces().expect("list interfaces");
         let loopbacks: Vec<_> = all.iter().filter(|one| one.is_loopback).collect();
         assert_eq!(loopbacks.len(), 1, "{}", describe(&all));
         assert!(describe(&all).contains("127.0.0.1"), "{}", describe(&all));

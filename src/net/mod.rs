@@ -12,7 +12,7 @@ mod counters;
 mod iface;
 mod multicast;
 mod send;
-#[expect(unsafe_code, reason = "system calls that no crate wraps; the only such place")]
+#[expect(unsafe_code, reason = "system calls that no dependency wraps")]
 mod sys;
 mod udp;
 mod wait;

@@ -1,7 +1,7 @@
 //! Multicast group membership and reception, including rejoining when interfaces change.
 //!
-//! A [`MulticastGroup`] tells a [`UdpPort`] where to send. A successful join does not prove that
-//! the network carries multicast; the protocol layer verifies that per peer.
+//! A [`MulticastGroup`] is the destination of a multicast send on a [`UdpPort`]. A successful join
+//! does not prove that the network delivers multicast; the protocol layer verifies that per peer.
 //!
 //! The group's port must differ from that of any [`UdpPort`] bound to a wildcard address on the
 //! same host, because that socket would claim the port for all addresses.
@@ -75,7 +75,8 @@ pub enum MulticastError {
     },
 }
 
-/// A group and the interfaces it was joined on: where [`UdpPort::send_multicast`] sends.
+/// A multicast group and the interfaces on which it is joined. The destination of
+/// [`UdpPort::send_multicast`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MulticastGroup {
     addr: SocketAddr,
@@ -83,19 +84,21 @@ pub(crate) struct MulticastGroup {
 }
 
 impl MulticastGroup {
-    /// The group's address and port.
+    /// Returns the group's address and port.
     pub(crate) const fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// The interfaces joined on; none while there is none that would do.
+    /// Returns the joined interfaces. Empty while no interface is suitable.
     pub(crate) fn interfaces(&self) -> &[Interface] {
         &self.interfaces
     }
 }
 
-/// A socket that receives what is sent to a group, and nothing else. Every socket that joined, in
-/// this process or another, gets a copy, the sender's host included.
+/// A socket that receives only the datagrams sent to one multicast group.
+///
+/// Every socket that has joined the group receives a copy, in any process and including on the
+/// sender's host.
 #[derive(Debug)]
 pub(crate) struct MulticastPort {
     port: UdpPort,
@@ -103,12 +106,11 @@ pub(crate) struct MulticastPort {
 }
 
 impl MulticastPort {
-    /// Where to join `group` now: on the interfaces named (by name or by one of their addresses); or, when
-    /// none is named, on every interface that is up, carries multicast and is not loopback; or, when
-    /// there is none, on loopback (where Linux carries IPv4 groups only).
+    /// Selects the interfaces on which to join `group`.
     ///
-    /// # Errors
-    /// [`MulticastError`], one line.
+    /// Each entry of `names` is an interface name or address. If it is empty, all non-loopback
+    /// interfaces that are up and support multicast are selected. If there are none, loopback is
+    /// used, on which Linux supports only IPv4 groups.
     pub(crate) fn choose(
         group: SocketAddr,
         names: &[String],
@@ -120,11 +122,9 @@ impl MulticastPort {
         choose(group, names, &all)
     }
 
-    /// Joins `group` where [`choose`](Self::choose) says: on all interfaces that are named, or as far as
-    /// they work.
+    /// Joins `group` on the interfaces that [`select_interfaces`](Self::select_interfaces) returns.
     ///
-    /// # Errors
-    /// [`MulticastError`], one line.
+    /// Failure to join on an interface is an error only if the interfaces were named explicitly.
     pub(crate) fn join(
         group: SocketAddr,
         names: &[String],
@@ -141,16 +141,16 @@ impl MulticastPort {
         }
     }
 
-    /// Is joined on these interfaces from now on, as far as they work, and on no others.
+    /// Joins the group on `selected` and leaves it on all other interfaces.
     ///
-    /// # Errors
-    /// [`MulticastError::Join`], the last of them; each was logged.
+    /// Interfaces that fail are logged and skipped, and the last such error is returned.
     pub(crate) fn rejoin(&mut self, chosen: Vec<Interface>) -> Result<(), MulticastError> {
         let group = self.group.addr;
         let held = std::mem::take(&mut self.group.interfaces);
         let is_among = |all: &[Interface], index| all.iter().any(|one| one.index == index);
         for left in held.iter().filter(|one| !is_among(&chosen, one.index)) {
-            // Also where the interface is gone: a socket may be joined only so many times, and that counts.
+            // Leave even if the interface is gone, because the membership still counts toward the
+            // socket's limit.
             let _ = leave_on(&self.port, group.ip(), left.index);
         }
         let mut outcome = Ok(());
@@ -172,38 +172,36 @@ impl MulticastPort {
         outcome
     }
 
-    /// Whether no other host can hear what is sent to the group.
+    /// Returns `true` if the group is joined only on loopback, so that no other host receives it.
     pub(crate) fn is_local(&self) -> bool {
         self.group.interfaces.iter().all(|interface| interface.is_loopback)
     }
 
-    /// The group and the interfaces it was joined on.
     pub(crate) const fn group(&self) -> &MulticastGroup {
         &self.group
     }
 
-    /// As [`UdpPort::try_recv`].
-    ///
-    /// # Errors
-    /// As [`UdpPort::try_recv`].
+    /// Receives datagrams without blocking. See [`UdpPort::try_recv`].
     pub(crate) fn try_recv(&self, arena: &mut RecvArena) -> io::Result<Intake> {
         self.port.try_recv(arena)
     }
 
-    /// The port below.
+    /// Returns the underlying socket.
     pub(super) const fn port(&self) -> &UdpPort {
         &self.port
     }
 
-    /// A copy of the counters; only the receiving ones move.
+    /// Returns a snapshot of the counters. Only the receive counters are used.
     pub(crate) fn counters(&self) -> Counters {
         self.port.counters()
     }
 }
 
-/// Bound to the group itself, a socket gets nothing sent to the same port of this host. Where an
-/// IPv6 group means another group on each interface (link-local and below), such a socket could
-/// serve one interface only, so that one is bound to every address.
+/// Returns the address to bind for receiving from `group`.
+///
+/// Binding the group address filters out other traffic to the same port. IPv6 groups of link-local
+/// or narrower scope use the wildcard address instead, because they are distinct on each interface,
+/// and a socket bound to one could serve only one interface.
 const fn bind_addr(group: SocketAddr) -> SocketAddr {
     match group {
         SocketAddr::V6(v6) if v6.ip().segments()[0] & SCOPE_MASK <= SCOPE_LINK_LOCAL => {
@@ -213,7 +211,7 @@ const fn bind_addr(group: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The scope in the first word of an IPv6 group (RFC 4291, 2.7).
+/// The scope bits in the first segment of an IPv6 multicast address (RFC 4291, section 2.7).
 const SCOPE_MASK: u16 = 0x000f;
 const SCOPE_LINK_LOCAL: u16 = 2;
 
@@ -266,7 +264,8 @@ fn choose(
             name: name.clone(),
             interfaces: iface::describe(all),
         })?;
-        // Named twice, by name and by address: one copy of each datagram is enough.
+        // An interface may be listed by both name and address. Use it once to avoid duplicate
+        // datagrams.
         if chosen.iter().all(|one| one.index != found.index) {
             chosen.push(found.clone());
         }

@@ -1,10 +1,10 @@
 //! Batched fan-out of equal-sized datagrams to many destinations or to a multicast group.
 //!
-//! With generic segmentation offload (GSO) a run of datagrams takes one message per destination,
-//! and otherwise one per datagram. Each system call sends as many messages as fit. A destination
-//! that the kernel rejects is counted in the [`SendReport`] and skipped. When the send buffer is
-//! full, [`UdpPort::send_fan_all`] waits for a bounded time; the other methods stop and leave the
-//! rest to the caller.
+//! With generic segmentation offload (GSO) a sequence of datagrams takes one message per
+//! destination, and otherwise one per datagram. Each system call sends as many messages as fit. A
+//! destination that the kernel rejects is counted in the [`SendReport`] and skipped. When the send
+//! buffer is full, [`UdpPort::send_fan_out`] waits for a bounded time; the other methods stop and
+//! leave the rest to the caller.
 
 use std::{
     io,
@@ -22,38 +22,36 @@ use super::{
 };
 use crate::log;
 
-/// Datagrams the kernel splits off one message at most: its own limit since GSO exists (newer
-/// kernels allow 128).
+/// Maximum datagrams per GSO message. This is the kernel's original limit; newer kernels allow 128.
 const SPLIT_DATAGRAMS_MAX: usize = 64;
 
-/// Bytes per message to be split: under the 65,507 that fit an IPv4 datagram.
+/// Maximum bytes per GSO message, which must not exceed the 65,507 bytes of an IPv4 UDP payload.
 const SPLIT_BYTES_MAX: usize = 65_000;
 
-/// How long to wait for a full send buffer by default. A gigabit link drains 600 KB in that time;
-/// what still finds no room then is better repaired later than waited for now.
+/// Default time to wait for space in the send buffer. A gigabit link drains 600 KB in this time. If
+/// the buffer is still full, repairing the loss later is better than blocking longer.
 pub(crate) const SEND_PATIENCE: Duration = Duration::from_millis(5);
 
-/// What became of a run.
+/// The outcome of sending datagrams to a list of destinations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub(crate) struct SendReport {
-    /// Destinations dealt with, from the first on: all datagrams taken by the kernel, or refused.
+    /// The number of leading destinations that are finished: the kernel either accepted all of
+    /// their datagrams or rejected them.
     pub(crate) completed: usize,
-    /// Destinations left over because the send buffer was full. The first of them may have got a
-    /// part of the run.
+    /// The number of destinations skipped because the send buffer was full. The first of them may
+    /// have been sent some of the datagrams.
     pub(crate) unsent: usize,
-    /// Datagrams the kernel took.
+    /// Datagrams accepted by the kernel.
     pub(crate) datagrams: u64,
-    /// Destinations refused, by reason.
+    /// Rejected destinations by cause.
     pub(crate) errors: SendErrors,
-    /// Those refused because a datagram is longer than their interface carries; no groups.
+    /// Unicast destinations rejected because a datagram exceeds the MTU of their interface.
     pub(crate) too_large: Vec<SocketAddr>,
 }
 
 impl UdpPort {
-    /// Sends `segments`, cut into datagrams of `segment_size` bytes (the last may be shorter), to
-    /// each destination, as far as it goes without waiting. Nothing is sent for no bytes; a size
-    /// of 0, or one above the length, means one datagram.
+    /// Like [`Self::send_fan_out`], but stops as soon as the send buffer is full.
     #[cfg(test)]
     pub(super) fn send_fan(
         &self,
@@ -64,9 +62,10 @@ impl UdpPort {
         self.send_now(&Run::new(Targets::Each(dests), segments, segment_size))
     }
 
-    /// Sends `segments`, cut into datagrams of `segment_size` bytes (the last may be shorter), to
-    /// each destination; waits up to `patience` in all while the send buffer is full. Nothing is
-    /// sent for no bytes; a size of 0, or one above the length, means one datagram.
+    /// Splits `segments` into datagrams of `segment_size` bytes and sends them to each destination.
+    ///
+    /// The last datagram may be shorter. A size of 0 or above the total length yields one datagram,
+    /// and empty input sends nothing. Waits up to `timeout` in total for space in the send buffer.
     pub(crate) fn send_fan_all(
         &self,
         dests: &[SocketAddr],
@@ -88,8 +87,10 @@ impl UdpPort {
         self.conclude(&run, progress)
     }
 
-    /// Sends the run to the group once per interface that was joined, from this port's own address
-    /// so that receivers can answer it. Does not wait. In the report an interface is a destination.
+    /// Sends the datagrams to `group` once per joined interface, without blocking.
+    ///
+    /// They are sent from this socket's address, so that receivers can reply to it. The report
+    /// counts each interface as a destination.
     pub(crate) fn send_multicast(
         &self,
         group: &MulticastGroup,
@@ -113,10 +114,10 @@ impl UdpPort {
         SendReport { completed, unsent, datagrams, errors, too_large }
     }
 
-    /// Sends until all is done (true) or the send buffer is full (false).
+    /// Sends until the transmit is complete (`true`) or the send buffer is full (`false`).
     fn drive(&self, run: &Run<'_>, progress: &mut Progress) -> bool {
-        // A target whose split message was refused, and which is tried without splitting: if that
-        // works, the kernel can't split; if not, the target is to blame.
+        // A target whose GSO message was rejected is retried without GSO. If the retry succeeds,
+        // GSO is unsupported; otherwise the target itself is at fault.
         let mut suspect = None;
         while progress.at.target < run.targets.len() {
             let is_suspect = suspect == Some(progress.at.target);
@@ -157,20 +158,23 @@ impl UdpPort {
         true
     }
 
-    /// One system call with the messages from `at` on.
+    /// Makes one system call with the messages starting at `position`, and returns how many were
+    /// sent.
     fn offer(&self, plan: &Plan<'_>, at: Cursor) -> io::Result<usize> {
         self.tally.send_call();
         self.path.send(&self.socket, plan.messages(at))
     }
 }
 
-/// Whether the kernel may have refused a message because it can't split here: EIO where the
-/// interface can't do checksums, EINVAL on old kernels, for datagrams above the MTU too.
+/// Returns `true` if `error` may mean that GSO is unsupported.
+///
+/// The kernel returns `EIO` if the interface lacks checksum offload. Old kernels return `EINVAL`,
+/// which is also the error for segments above the MTU.
 fn may_be_about_splitting(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::EINVAL))
 }
 
-/// Where a run goes.
+/// The destinations of a [`Transmit`].
 enum Targets<'a> {
     Each(&'a [SocketAddr]),
     Group(&'a MulticastGroup),
@@ -184,7 +188,7 @@ impl Targets<'_> {
         }
     }
 
-    /// Destination and interface of one target, for a socket bound to `local`.
+    /// Returns the destination and outgoing interface of one target, for a socket bound to `local`.
     fn get(&self, index: usize, local: SocketAddr) -> (SocketAddr, Option<Via>) {
         match self {
             Self::Each(dests) => (in_family_of(local, dests[index], 0), None),
@@ -201,8 +205,8 @@ impl Targets<'_> {
     }
 }
 
-/// `to` as a socket bound to `local` wants it: IPv4 mapped on an IPv6 socket, and the interface
-/// noted where an IPv6 address needs one.
+/// Adapts `to` for a socket bound to `local`: maps IPv4 addresses on an IPv6 socket, and sets the
+/// scope ID of IPv6 addresses if an interface is given.
 fn in_family_of(local: SocketAddr, to: SocketAddr, interface: u32) -> SocketAddr {
     match to {
         SocketAddr::V4(v4) if local.is_ipv6() => {
@@ -216,7 +220,7 @@ fn in_family_of(local: SocketAddr, to: SocketAddr, interface: u32) -> SocketAddr
     }
 }
 
-/// What is to be sent where.
+/// A sequence of equal-sized datagrams and their destinations.
 struct Run<'a> {
     targets: Targets<'a>,
     bytes: &'a [u8],
@@ -230,18 +234,18 @@ impl<'a> Run<'a> {
         Self { targets, bytes, segment }
     }
 
-    /// Bytes per message when the kernel splits.
+    /// Returns the number of bytes per message when GSO is used.
     fn split_span(&self) -> usize {
         let datagrams = (SPLIT_BYTES_MAX / self.segment).clamp(1, SPLIT_DATAGRAMS_MAX);
         datagrams * self.segment
     }
 }
 
-/// How far a run has come.
+/// A position within a [`Transmit`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Cursor {
     target: usize,
-    /// Bytes of the run that this target has been sent.
+    /// Bytes already sent to this target.
     offset: usize,
 }
 
@@ -254,7 +258,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Notes that the next `messages` messages are out, and tells how much that is.
+    /// Advances past `messages` sent messages and returns their traffic.
     fn took(&mut self, plan: &Plan<'_>, messages: usize) -> Volume {
         let mut volume = Volume::default();
         for _ in 0..messages {
@@ -268,12 +272,12 @@ impl Progress {
     }
 }
 
-/// How a run is cut into messages.
+/// The division of a [`Transmit`] into messages.
 struct Plan<'a> {
     run: &'a Run<'a>,
-    /// Bytes per message: a multiple of the segment.
+    /// Bytes per message, which is a multiple of the segment size.
     span: usize,
-    /// The first target not to be sent to.
+    /// The exclusive upper bound of the target indices.
     end: usize,
     local: SocketAddr,
 }
@@ -305,7 +309,7 @@ impl<'a> Plan<'a> {
             }
             let bytes = self.bytes_at(at);
             let (to, via) = self.run.targets.get(at.target, self.local);
-            // A message of one datagram needs no splitting, and some drivers dislike being asked.
+            // Skip GSO for a single datagram: it is unnecessary, and some drivers handle it badly.
             let segment = if bytes.len() > self.run.segment {
                 u16::try_from(self.run.segment).ok()
             } else {

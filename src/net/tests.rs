@@ -9,19 +9,19 @@ use super::arena::Received;
 use super::bind::BindError;
 use super::*;
 
-/// Far more than loopback ever takes, so that only a lost datagram runs into it.
+/// Far above loopback latency, so that only a lost datagram causes a timeout.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Runs `test` for the native path, then for the portable one.
+/// Runs `test` with the native backend, then with the portable one.
 fn on_both_paths(test: impl Fn(PortOptions)) {
     for portable in [false, true] {
         test(PortOptions { portable, ..PortOptions::default() });
     }
 }
 
-/// The next datagrams; how many are in the arena.
+/// Waits for datagrams and returns how many were received into the arena.
 fn recv(port: &UdpPort, arena: &mut RecvArena) -> usize {
-    let waker = Waker::open(false).expect("a waker");
+    let waker = Waker::open(false).expect("open waker");
     let until = Instant::now() + DEADLINE;
     loop {
         match port.try_recv(arena) {
@@ -29,30 +29,30 @@ fn recv(port: &UdpPort, arena: &mut RecvArena) -> usize {
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock),
         }
         let left = until.saturating_duration_since(Instant::now());
-        assert!(!left.is_zero(), "nothing came");
+        assert!(!left.is_zero(), "timed out waiting for a datagram");
         waker.sleep(port, None, Some(left));
     }
 }
 
 fn bind(addr: &str, options: &PortOptions) -> UdpPort {
-    let addr = addr.parse().expect("an address");
-    UdpPort::bind(addr, options.clone()).expect("a port")
+    let addr = addr.parse().expect("valid address");
+    UdpPort::bind(addr, options.clone()).expect("bind socket")
 }
 
-/// A group on a port that nobody else uses just now, on this host or in another test.
+/// Returns a group address with a port that is currently unused on this host.
 #[cfg(target_os = "linux")]
 fn group(ip: &str) -> SocketAddr {
-    let free = std::net::UdpSocket::bind("[::]:0").expect("a socket");
-    let port = free.local_addr().expect("an address").port();
-    SocketAddr::new(ip.parse().expect("an address"), port)
+    let free = std::net::UdpSocket::bind("[::]:0").expect("bind socket");
+    let port = free.local_addr().expect("valid address").port();
+    SocketAddr::new(ip.parse().expect("valid address"), port)
 }
 
-/// Bytes that differ from place to place, so that a shifted or swapped datagram shows.
+/// Returns position-dependent bytes, which reveal shifted or reordered datagrams.
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at.wrapping_mul(31) ^ (at >> 8)) as u8).collect()
 }
 
-/// The next `count` datagrams, all of which must be from `from` and whole.
+/// Receives `count` datagrams, asserting that they come from `from` and are not truncated.
 fn collect(port: &UdpPort, arena: &mut RecvArena, from: SocketAddr, count: usize) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     while all.len() < count {
@@ -68,8 +68,8 @@ fn collect(port: &UdpPort, arena: &mut RecvArena, from: SocketAddr, count: usize
     all
 }
 
-/// Sends `bytes` in datagrams of `segment` bytes to every receiver, and checks that each gets
-/// exactly these.
+/// Sends `bytes` in datagrams of `segment` bytes and asserts that every receiver gets exactly
+/// those.
 fn round_trip(from: &UdpPort, to: &[UdpPort], bytes: &[u8], segment: usize) {
     let mut arena = RecvArena::new();
     let dests: Vec<SocketAddr> = to.iter().map(UdpPort::local_addr).collect();
@@ -173,7 +173,7 @@ fn joined_datagrams_come_apart_where_they_were_joined() {
         let to = [bind("127.0.0.1:0", &options)];
         round_trip(&from, &to, &pattern(500 * 40 + 3), 500);
         if from.capabilities().splits && to[0].capabilities().joins {
-            // One message came in: joining was really at work above.
+            // A single receive call shows that GRO was exercised.
             assert_eq!(to[0].counters().calls_in, 1);
         }
     });
@@ -185,7 +185,7 @@ fn a_kernel_that_refuses_to_split_is_asked_once() {
     on_both_paths(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to: Vec<UdpPort> = (0..3).map(|_| bind("127.0.0.1:0", &options)).collect();
-        sys::refuse_splitting(&from.socket).expect("an option set");
+        sys::refuse_splitting(&from.socket).expect("set socket option");
         round_trip(&from, &to, &pattern(800 * 20 + 1), 800);
         assert!(!from.capabilities().splits);
         let before = from.counters().calls_out;
@@ -208,13 +208,13 @@ fn empty_and_unsized_runs_are_taken_as_documented() {
         assert_eq!((report.completed, report.datagrams), (1, 1));
         let report = from.send_fan(&dests, b"two", 1_000);
         assert_eq!((report.completed, report.datagrams), (1, 1));
-        // An empty datagram, from somebody else's socket.
-        let stranger = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
+        // An empty datagram has to be sent from a plain socket.
+        let stranger = std::net::UdpSocket::bind("127.0.0.1:0").expect("bind socket");
         let mut arena = RecvArena::new();
         let got = collect(&to[0], &mut arena, from.local_addr(), 2);
         assert_eq!(got, [b"one", b"two"]);
         stranger.send_to(&[], dests[0]).expect("sent");
-        let from = stranger.local_addr().expect("an address");
+        let from = stranger.local_addr().expect("valid address");
         assert_eq!(collect(&to[0], &mut arena, from, 1), [b""]);
     });
 }
@@ -244,13 +244,13 @@ fn nothing_there_would_block() {
         let from = bind("127.0.0.1:0", &options);
         let to = bind("127.0.0.1:0", &options);
         let mut arena = RecvArena::new();
-        // Several rounds, as the readiness noted in one could be missing in the next.
+        // Repeat to catch readiness state that is lost between rounds.
         for round in 0..50_u8 {
             assert_eq!(from.send_fan(&[to.local_addr()], &[round], 1).completed, 1);
             assert_eq!(recv(&to, &mut arena), 1);
-            let error = to.try_recv(&mut arena).expect_err("nothing there");
+            let error = to.try_recv(&mut arena).expect_err("socket should be empty");
             assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
-            assert_eq!(arena.iter().count(), 0, "a failed receive leaves nothing behind");
+            assert_eq!(arena.iter().count(), 0, "a failed receive should clear the arena");
         }
     });
 }
@@ -260,14 +260,15 @@ fn an_address_in_use_is_named() {
     on_both_paths(|options| {
         let first = bind("127.0.0.1:0", &options);
         let addr = first.local_addr();
-        let error = UdpPort::bind(addr, options.clone()).expect_err("the port is taken");
+        let error = UdpPort::bind(addr, options.clone()).expect_err("port should be in use");
         assert!(matches!(error, BindError::InUse { .. }));
         let text = error.to_string();
         assert!(text.contains(&addr.to_string()) && text.contains("in use"), "{text}");
         assert!(!text.contains('\n'));
 
-        let nowhere = "203.0.113.7:7946".parse().expect("an address");
-        let error = UdpPort::bind(nowhere, options.clone()).expect_err("not our address");
+        let nowhere = "203.0.113.7:7946".parse().expect("valid address");
+        let error =
+            UdpPort::bind(nowhere, options.clone()).expect_err("address should not be local");
         assert!(matches!(error, BindError::NotAvailable { .. }));
         let text = error.to_string();
         assert!(text.contains("203.0.113.7") && text.contains("127.0.0.1"), "{text}");
@@ -304,9 +305,9 @@ fn a_dead_destination_stops_nobody() {
         let from = bind("127.0.0.1:0", &options);
         let alive = [bind("127.0.0.1:0", &options), bind("127.0.0.1:0", &options)];
         let gone = bind("127.0.0.1:0", &options).local_addr();
-        let port_zero: SocketAddr = "127.0.0.1:0".parse().expect("an address");
-        let broadcast: SocketAddr = "255.255.255.255:9".parse().expect("an address");
-        let other_family: SocketAddr = "[::1]:9".parse().expect("an address");
+        let port_zero: SocketAddr = "127.0.0.1:0".parse().expect("valid address");
+        let broadcast: SocketAddr = "255.255.255.255:9".parse().expect("valid address");
+        let other_family: SocketAddr = "[::1]:9".parse().expect("valid address");
         let dests = [
             gone,
             alive[0].local_addr(),
@@ -330,9 +331,9 @@ fn a_dead_destination_stops_nobody() {
             }
         }
         assert_eq!(from.counters().errors.total(), 6);
-        // Refusals of a destination must not be taken for refusals to split.
+        // A rejected destination must not be mistaken for missing GSO support.
         assert_eq!(from.capabilities().splits, from.capabilities().batches);
-        // What the dead destinations answered must not come up as an error of ours.
+        // ICMP errors from dead destinations must not surface as receive errors.
         assert_eq!(alive[0].send_fan(&[from.local_addr()], b"back", 4).completed, 1);
         let got = collect(&from, &mut arena, alive[0].local_addr(), 1);
         assert_eq!(got, [b"back"]);
@@ -359,7 +360,7 @@ fn a_dual_stack_port_speaks_ipv4_and_ipv6() {
         let mut arena = RecvArena::new();
         for (own, other) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1")] {
             let peer = bind(own, &options);
-            let reach = SocketAddr::new(other.parse().expect("an address"), port);
+            let reach = SocketAddr::new(other.parse().expect("valid address"), port);
             assert_eq!(peer.send_fan(&[reach], b"ab", 1).datagrams, 2);
             let got = collect(&both, &mut arena, peer.local_addr(), 2);
             assert_eq!(got, [b"a", b"b"]);
@@ -382,7 +383,7 @@ fn a_group_on_loopback_reaches_everyone_who_joined() {
             let group = group(ip);
             let join = || {
                 let on = ["lo".to_owned()];
-                MulticastPort::join(group, &on, &options).expect("joined")
+                MulticastPort::join(group, &on, &options).expect("join group")
             };
             let (first, second) = (join(), join());
             let from = bind(own, &options);
@@ -415,7 +416,7 @@ fn a_group_on_loopback_reaches_everyone_who_joined() {
                 }
             }
             assert_eq!(first.counters().packets_in, 3 * expected.len() as u64);
-            // Nobody else's groups on the unicast port.
+            // The unicast socket must not receive groups that other sockets joined.
             assert!(from.try_recv(&mut arena).is_err());
         }
     });
@@ -425,11 +426,11 @@ fn a_group_on_loopback_reaches_everyone_who_joined() {
 #[cfg(target_os = "linux")]
 fn an_ipv6_group_is_joined_and_sent_to_or_the_missing_route_is_told() {
     on_both_paths(|options| {
-        // Linux delivers no IPv6 multicast on loopback, and mostly has no route for it there, which
-        // makes it the place to see what the caller is told. Link-local groups are bound otherwise.
+        // Linux does not deliver IPv6 multicast on loopback and usually has no route for it, which
+        // exercises error reporting. The second group is link-local, so it is bound differently.
         for ip in ["ff15::7701", "ff12::7701"] {
             let on = ["lo".to_owned()];
-            let port = MulticastPort::join(group(ip), &on, &options).expect("joined");
+            let port = MulticastPort::join(group(ip), &on, &options).expect("join group");
             let from = bind("[::1]:0", &options);
             let report = from.send_multicast(port.group(), b"one", 3);
             assert_eq!((report.completed, report.unsent), (1, 0));
@@ -445,19 +446,19 @@ fn one_group_does_not_hear_another() {
         let on = ["lo".to_owned()];
         let first = group("239.255.77.10");
         let join = |ip: &str| {
-            let group = SocketAddr::new(ip.parse().expect("an address"), first.port());
-            MulticastPort::join(group, &on, &options).expect("joined")
+            let group = SocketAddr::new(ip.parse().expect("valid address"), first.port());
+            MulticastPort::join(group, &on, &options).expect("join group")
         };
         let (ours, other) = (join("239.255.77.10"), join("239.255.77.11"));
         let from = bind("127.0.0.1:0", &options);
         let mut arena = RecvArena::new();
         assert_eq!(from.send_multicast(other.group(), b"theirs", 6).datagrams, 1);
         assert_eq!(from.send_multicast(ours.group(), b"ours", 4).datagrams, 1);
-        // In order of sending: had the first been for us, it would come first.
+        // Delivery is in order, so the other group's datagram would have arrived first.
         assert_eq!(recv(ours.port(), &mut arena), 1);
         assert_eq!(arena.iter().next().map(|one| one.bytes), Some(&b"ours"[..]));
-        // A datagram sent to the port itself is not the group's.
-        let unicast = SocketAddr::new("127.0.0.1".parse().expect("an address"), first.port());
+        // A unicast datagram to the same port must not be received either.
+        let unicast = SocketAddr::new("127.0.0.1".parse().expect("valid address"), first.port());
         let _ = from.send_fan(&[unicast], b"stray", 5);
         assert_eq!(from.send_multicast(ours.group(), b"again", 5).datagrams, 1);
         assert_eq!(recv(ours.port(), &mut arena), 1);
@@ -468,9 +469,9 @@ fn one_group_does_not_hear_another() {
 #[test]
 fn a_group_that_cannot_be_joined_says_why() {
     on_both_paths(|options| {
-        let group: SocketAddr = "239.255.77.1:47120".parse().expect("an address");
+        let group: SocketAddr = "239.255.77.1:47120".parse().expect("valid address");
         let join = |group: SocketAddr, on: &str| {
-            MulticastPort::join(group, &[on.to_owned()], &options).expect_err("no such thing")
+            MulticastPort::join(group, &[on.to_owned()], &options).expect_err("join should fail")
         };
         let error = join(group, "eth77");
         assert!(matches!(error, MulticastError::UnknownInterface { .. }));
@@ -478,7 +479,7 @@ fn a_group_that_cannot_be_joined_says_why() {
         assert!(text.contains("\"eth77\"") && text.contains("127.0.0.1"), "{text}");
         assert!(!text.contains('\n'));
 
-        let plain = "10.0.0.1:47120".parse().expect("an address");
+        let plain = "10.0.0.1:47120".parse().expect("valid address");
         assert!(matches!(join(plain, "lo"), MulticastError::NotAGroup { .. }));
     });
 }

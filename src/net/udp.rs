@@ -17,29 +17,30 @@ use super::{
     sys,
 };
 
-/// How many errors about earlier datagrams one receive passes over before it reports one: as many
-/// as a burst of sends to dead addresses could leave behind between two looks at the socket.
+/// Maximum asynchronous send errors that one receive skips before returning one. Covers the errors
+/// that a burst of sends to dead addresses can queue between two receives.
 const PASSED_OVER_MAX: usize = 64;
 
-/// What the socket's path can do.
+/// The offload features available on a socket.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Capabilities {
-    /// Many datagrams per system call.
+    /// Whether one system call can transfer many datagrams.
     pub(super) batches: bool,
-    /// The kernel splits a run into datagrams (GSO).
+    /// Whether generic segmentation offload is enabled.
     pub(super) splits: bool,
-    /// The kernel joins received datagrams (GRO).
+    /// Whether generic receive offload is enabled.
     pub(super) joins: bool,
 }
 
-/// A bound UDP socket. Datagrams are never fragmented, and groups joined by others don't arrive.
+/// A bound UDP socket. It never fragments datagrams, and does not receive multicast groups that
+/// only other sockets joined.
 #[derive(Debug)]
 pub(crate) struct UdpPort {
     pub(super) socket: UdpSocket,
     pub(super) path: sys::Path,
-    /// Whether the kernel may be asked to split. Cleared for good when it turns out that it can't;
-    /// relaxed, as reading an old value only asks once more.
+    /// Whether to use GSO. Cleared permanently if it turns out to be unsupported. Relaxed ordering
+    /// suffices, because a stale value only causes one more failed attempt.
     pub(super) may_split: AtomicBool,
     pub(super) tally: Tally,
     pub(super) local: SocketAddr,
@@ -47,16 +48,13 @@ pub(crate) struct UdpPort {
 }
 
 impl UdpPort {
-    /// Opens a port at `addr`; port 0 lets the system choose, see [`Self::local_addr`]. `[::]`
-    /// serves IPv4 too.
-    ///
-    /// # Errors
-    /// [`BindError`], one line that names the address and the cause.
+    /// Binds a socket to `addr`. With port 0 the system picks a port; see [`Self::local_addr`].
+    /// `[::]` also accepts IPv4.
     pub(crate) fn bind(addr: SocketAddr, options: PortOptions) -> Result<Self, BindError> {
         Self::open(addr, &options, false)
     }
 
-    /// As [`Self::bind`]; a `shared` socket lets others of its kind have the same address.
+    /// Like [`Self::bind`], but if `shared` is set, other shared sockets may bind the same address.
     pub(super) fn open(
         addr: SocketAddr,
         options: &PortOptions,
@@ -73,28 +71,27 @@ impl UdpPort {
         set_up(socket).map_err(BindError::at("set up", addr))
     }
 
-    /// The address bound, with the port the system chose.
+    /// Returns the bound address, including a port picked by the system.
     pub(crate) const fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
-    /// Socket buffers as asked for and as granted.
+    /// Returns the requested and granted socket buffer sizes.
     pub(crate) const fn buffers(&self) -> Buffers {
         self.buffers
     }
 
-    /// Datagrams the kernel dropped for want of receive buffer (or for a bad checksum) since the
-    /// port was opened; 0 on a system that doesn't tell. One system call.
+    /// Returns how many datagrams the kernel has dropped because of a full receive buffer or a bad
+    /// checksum, or 0 if the system does not report it. Makes one system call.
     pub(crate) fn kernel_drops(&self) -> u64 {
         sys::kernel_drops(&self.socket).unwrap_or(0)
     }
 
-    /// A copy of the counters.
+    /// Returns a snapshot of the counters.
     pub(crate) fn counters(&self) -> Counters {
         self.tally.snapshot()
     }
 
-    /// What the path in use can do.
     #[cfg(test)]
     pub(super) fn capabilities(&self) -> Capabilities {
         Capabilities {
@@ -104,13 +101,11 @@ impl UdpPort {
         }
     }
 
-    /// Fills the arena with what has arrived, up to 32 messages (each one datagram, or several that
-    /// the kernel joined). Does not wait.
+    /// Receives up to 32 messages into the arena without blocking. With GRO, a message may contain
+    /// several datagrams.
     ///
-    /// # Errors
-    /// `WouldBlock` when nothing is there; otherwise what the operating system says about the socket
-    /// itself. Reports about earlier datagrams (a destination refused one) are counted and passed
-    /// over.
+    /// Returns `WouldBlock` if the socket is empty. Errors caused by earlier outgoing datagrams,
+    /// such as a refused connection, are counted and skipped. Other socket errors are returned.
     pub(crate) fn try_recv(&self, arena: &mut RecvArena) -> io::Result<Intake> {
         let mut passed_over = 0;
         loop {
@@ -135,16 +130,16 @@ impl UdpPort {
     }
 }
 
-/// What one receive brought.
+/// The result of a successful receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Intake {
-    /// Datagrams in the arena now.
+    /// The number of datagrams now in the arena.
     pub(crate) datagrams: usize,
-    /// Whether the socket is known to have no more.
+    /// Whether the socket is known to be empty.
     pub(crate) is_drained: bool,
 }
 
-/// Whether an error on receiving is the network's answer to something sent earlier.
+/// Returns `true` if a receive error is the network's response to an earlier outgoing datagram.
 fn is_about_earlier(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -18,14 +18,14 @@ use rustix::io::Errno;
 use super::{multicast::MulticastPort, sys, udp::UdpPort};
 use crate::log;
 
-/// It is awake, and nobody has called since it last looked.
+/// The thread is running and has no pending wakeup.
 const AWAKE: u8 = 0;
-/// Somebody has called.
+/// A wakeup is pending.
 const CALLED: u8 = 1;
-/// It sleeps, or is about to.
+/// The thread is sleeping or about to sleep.
 const ASLEEP: u8 = 2;
 
-/// Ends the sleep of one thread.
+/// Puts one thread to sleep and lets other threads wake it.
 pub(crate) struct Waker {
     state: AtomicU8,
     event: sys::WakeEvent,
@@ -38,25 +38,26 @@ impl fmt::Debug for Waker {
 }
 
 impl Waker {
-    /// A thread that is awake. `portable`: with what every system has.
-    ///
-    /// # Errors
-    /// When the system has no descriptor left.
+    /// Creates a waker in the awake state. If `portable` is set, it uses a pipe instead of an
+    /// `eventfd`. Fails if no file descriptor is available.
     pub(crate) fn open(portable: bool) -> io::Result<Self> {
         Ok(Self { state: AtomicU8::new(AWAKE), event: sys::WakeEvent::open(portable)? })
     }
 
-    /// Has the thread look for work, at the latest when it would sleep next. One system call if it
-    /// sleeps, none otherwise.
+    /// Wakes the thread, or cancels its next sleep. Makes a system call only if the thread is
+    /// asleep.
     pub(crate) fn wake(&self) {
-        // AcqRel: what was left for the sleeper is visible to it once it sees this.
+        // AcqRel: publishes the caller's work. Pairs with the compare-exchange and the swap in
+        // `sleep`.
         if self.state.swap(CALLED, AcqRel) == ASLEEP {
             self.event.set();
         }
     }
 
-    /// Sleeps until one of the ports can be read, somebody calls, or the time is up (`None`:
-    /// never); says which of the two can be read. It may end early. For one thread only.
+    /// Sleeps until a socket is readable, [`Self::wake`] is called or `timeout` elapses, and
+    /// returns which of the two sockets are readable.
+    ///
+    /// May return spuriously. Only one thread may call this method.
     pub(crate) fn sleep(
         &self,
         one: &UdpPort,
@@ -72,8 +73,8 @@ impl Waker {
         let mut places = [event, watch(one), watch(other.unwrap_or(one))];
         let watched = 2 + usize::from(other.is_some());
         let is_heard = look(&mut places[..watched], timeout);
-        // AcqRel: what was left by who called until now is seen after this. A call from here on
-        // finds a thread that is awake, and keeps it from its next sleep.
+        // AcqRel: pairs with the swap in `wake`, making the work of all earlier callers visible. A
+        // later wakeup finds the thread awake and cancels its next sleep.
         self.state.swap(AWAKE, AcqRel);
         if !is_heard {
             return [false; 2];
@@ -86,20 +87,21 @@ impl Waker {
     }
 }
 
-/// Waits until a datagram could be sent, or the time is up. It may end early.
+/// Waits until the socket is writable or `timeout` elapses. May return spuriously.
 pub(super) fn until_writable(socket: &UdpSocket, timeout: Duration) {
     look(&mut [PollFd::new(socket, PollFlags::OUT)], Some(timeout));
 }
 
-/// Whether something was seen in time; a signal ends it early.
+/// Polls `fds` and returns `true` if any is ready. Returns `false` on timeout or if interrupted by
+/// a signal.
 fn look(places: &mut [PollFd<'_>], timeout: Option<Duration>) -> bool {
-    // A time that does not fit is longer than anyone waits.
+    // Treat a timeout that overflows `Timespec` as infinite.
     let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
     match poll(places, timeout.as_ref()) {
         Ok(count) => count > 0,
         Err(Errno::INTR) => false,
         Err(error) => {
-            // Kernels need memory for many sockets only.
+            // Not expected: the kernel only allocates memory when polling many descriptors.
             log::debug!(%error, "cannot poll the sockets");
             std::thread::yield_now();
             false
@@ -117,14 +119,14 @@ mod tests {
     const ZERO: Option<Duration> = Some(Duration::ZERO);
 
     fn port() -> UdpPort {
-        let addr = "127.0.0.1:0".parse().expect("an address");
-        UdpPort::bind(addr, PortOptions::default()).expect("a port")
+        let addr = "127.0.0.1:0".parse().expect("valid address");
+        UdpPort::bind(addr, PortOptions::default()).expect("bind socket")
     }
 
-    /// Runs `test` with what the system has, then with what every system has.
+    /// Runs `test` with the native waker, then with the portable one.
     fn with_each_waker(test: impl Fn(&Waker, &UdpPort)) {
         for portable in [false, true] {
-            test(&Waker::open(portable).expect("a waker"), &port());
+            test(&Waker::open(portable).expect("open waker"), &port());
         }
     }
 
@@ -133,9 +135,9 @@ mod tests {
         with_each_waker(|waker, port| {
             waker.wake();
             waker.wake();
-            // For ever, if it slept.
+            // This would block forever if the wakeup were lost.
             assert_eq!(waker.sleep(port, None, None), [false; 2]);
-            assert_eq!(waker.state.load(Relaxed), AWAKE, "else it never sleeps again");
+            assert_eq!(waker.state.load(Relaxed), AWAKE, "sleep should consume the wakeup");
         });
     }
 
@@ -169,7 +171,7 @@ mod tests {
                 waker.sleep(port, None, ZERO);
             }
             let event = PollFd::from_borrowed_fd(waker.event.as_fd(), PollFlags::IN);
-            assert!(!look(&mut [event], ZERO), "it would end every sleep");
+            assert!(!look(&mut [event], ZERO), "event should be cleared");
         });
     }
 
@@ -177,7 +179,7 @@ mod tests {
     fn a_datagram_ends_the_sleep_until_it_is_taken() {
         with_each_waker(|waker, port| {
             assert_eq!(waker.sleep(port, None, ZERO), [false; 2]);
-            let other = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+            let other = UdpSocket::bind("127.0.0.1:0").expect("bind socket");
             other.send_to(b"one", port.local_addr()).expect("sent");
             assert_eq!(waker.sleep(port, None, None), [true, false]);
             assert_eq!(waker.sleep(port, None, None), [true, false]);

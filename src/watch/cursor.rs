@@ -8,21 +8,24 @@ use thiserror::Error;
 use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::limits::STREAMS_MAX;
 
-/// Before each stream in a cursor's text.
+/// Precedes each stream in the text encoding.
 const SEPARATOR: char = '-';
-/// Hexadecimal digits of a stream's id; its number follows.
+/// The number of hexadecimal digits in a stream ID. The sequence number follows them.
 const ID_DIGITS: usize = 16;
-/// No record has the greatest number: there is always a next one.
+/// The highest valid position, chosen so that the next sequence number never overflows.
 const SEQ_MAX: u64 = u64::MAX - 1;
 
-/// Stands for an origin. Two lives of a peer never have the same; those of different peers differ as their
-/// numbers do, which are hashes.
+/// A compact identifier for an origin.
+///
+/// Generations of one peer never collide. Different peers are as unlikely to collide as their peer
+/// IDs, which are hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StreamId(u64);
 
 impl StreamId {
     pub(super) const fn of(origin: Origin) -> Self {
-        // Any odd factor keeps boots apart; this one spreads them over all bits.
+        // Multiplying by any odd factor keeps generations distinct. This one also mixes them into
+        // all bits.
         Self(origin.peer.0 ^ origin.boot.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 }
@@ -38,9 +41,9 @@ impl StreamId {
 #[doc(alias("offset", "resume_token"))]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
-    /// Streams that were forgotten before this moment of the calendar, in milliseconds, are done with.
+    /// Wall-clock time in milliseconds. Streams forgotten before it have been fully delivered.
     pub(super) at: u64,
-    /// Everything up to these numbers was told.
+    /// The last delivered sequence number of each stream.
     pub(super) marks: BTreeMap<StreamId, u64>,
 }
 
@@ -76,7 +79,7 @@ impl fmt::Display for Cursor {
 pub struct InvalidCursor;
 
 fn number(digits: &str) -> Result<u64, InvalidCursor> {
-    // It would take a sign.
+    // `from_str_radix` alone would accept a leading sign.
     let sane = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     u64::from_str_radix(digits, 16).ok().filter(|_| sane).ok_or(InvalidCursor)
 }

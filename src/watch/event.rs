@@ -23,18 +23,18 @@ pub struct AppliedRun {
     pub reason: Option<Arc<str>>,
     /// The region where the records were published, or `None` if it is this region.
     pub region: Option<Arc<str>>,
-    /// Who drops them drops them as one.
-    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
+    /// Whether the records must be applied atomically.
+    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "only read by gateways"))]
     pub(crate) is_group: bool,
     /// The priority with which the records were published.
     pub priority: Priority,
-    /// They are for some peers, and not for all.
+    /// Whether the records are addressed to specific peers rather than to all.
     pub(crate) is_for_some: bool,
-    /// Those that they passed on the way from there.
-    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
+    /// The regions that the records passed through on their way here.
+    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "only read by gateways"))]
     pub(crate) via: Option<Arc<[Label]>>,
-    /// The other regions that they are for; all, if this is `None`.
-    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "gateways ask"))]
+    /// The other regions that the records are addressed to, or `None` for all.
+    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "only read by gateways"))]
     pub(crate) regions: Option<Arc<[Label]>>,
     /// The indices of these records in [`AppliedBatch::hashes`] and [`AppliedBatch::keys`].
     pub records: Range<usize>,
@@ -83,8 +83,8 @@ pub struct AppliedBatch {
     /// The region of this peer.
     pub(super) here: Label,
     pub(super) stream: StreamId,
-    /// Everything up to here was applied of the stream when this was told, as far as that is said. Who was
-    /// told of less asks for it.
+    /// The stream's contiguous applied position when this batch was broadcast, or 0 if not
+    /// reported. A watcher that is behind this position requests the rest from the log.
     pub(super) held: u64,
 }
 
@@ -107,7 +107,7 @@ pub struct Flushed {
     pub namespaces: Option<Vec<FlushedNamespace>>,
     /// A human-readable description of the cause.
     pub reason: String,
-    /// How many this process has had before it.
+    /// The number of earlier flushes in this process.
     pub(super) number: u64,
 }
 

@@ -113,25 +113,25 @@ impl Keys {
     }
 }
 
-/// The same, as records are compared with it.
+/// A [`WatchFilter`] prepared for matching records.
 #[derive(Debug)]
 pub(super) struct Wanted {
     namespace: Option<String>,
     keys: Keys,
     topic: Option<Topic>,
-    /// Of the one key.
+    /// The hash of the key for [`Keys::One`], and otherwise 0.
     hash: u64,
 }
 
 impl Wanted {
-    /// What is wanted, and from where on.
+    /// Splits a filter into its matcher and its starting cursor.
     pub(super) fn new(filter: WatchFilter, hasher: &KeyHasher) -> (Self, Option<Cursor>) {
         let WatchFilter { namespace, keys, topic, after } = filter;
         let hash = if let Keys::One(key) = &keys { hasher.hash(key).0 } else { 0 };
         (Self { namespace, keys, topic, hash }, after)
     }
 
-    /// Whether a record may be about what is wanted.
+    /// Returns `true` if a record may affect a key that the filter selects.
     fn is_covered(&self, kind: RecordKind, hash: u64, text: Option<&[u8]>) -> bool {
         let text_is = |covers: &dyn Fn(&[u8]) -> bool| text.is_none_or(covers);
         match (kind, &self.keys) {
@@ -149,13 +149,13 @@ impl Wanted {
                 text_is(&|text| Pattern::new(text).map_or(true, |pattern| pattern.matches(key)))
             }
             (RecordKind::Lease, _) => text_is(&|text| !LeaseRecord::only_keeps(text)),
-            // Nobody here knows which keys they cover.
+            // The keys that these records cover cannot be determined here.
             (RecordKind::Tag | RecordKind::Cascade | RecordKind::Namespace, _)
             | (RecordKind::Prefix | RecordKind::Pattern, _) => true,
         }
     }
 
-    /// The first record of a batch that is wanted, from one on.
+    /// Returns the first matching record of `batch` at or after index `from`.
     pub(super) fn find(&self, batch: &AppliedBatch, from: usize) -> Option<Applied> {
         let begin = batch.runs.partition_point(|run| run.records.end <= from);
         for run in &batch.runs[begin..] {
@@ -236,7 +236,7 @@ mod tests {
             (Key, Some(b"eu/1".to_vec()), all),
             (Key, Some(b"eu/2".to_vec()), [false, true, true]),
             (Key, Some(b"us/1".to_vec()), [false; 3]),
-            // Only a hash, which is another's.
+            // A hash-only record for a different key.
             (Key, None, [false, true, true]),
             (Prefix, Some(b"e".to_vec()), all),
             (Prefix, Some(b"eu/2".to_vec()), [false, true, true]),

@@ -12,23 +12,24 @@ use weft_proto::time::Now;
 use super::cursor::Cursor;
 use super::event::{FlushCause, Flushed, FlushedNamespace};
 
-/// See the module.
+/// The most recent flush of this process, kept for watchers that missed it.
 #[derive(Debug)]
 pub(crate) struct Flushes {
     last: Arc<Flushed>,
-    /// When it happened, in milliseconds since 1970.
+    /// The time of the last flush, in milliseconds since the Unix epoch.
     at: u64,
 }
 
 impl Flushes {
-    /// Of a process: its lifetime has the number of the microsecond in which it began.
+    /// Creates the history with the start of the process as its first flush. The generation is the
+    /// start time in microseconds.
     pub(crate) fn new(boot: Boot) -> Self {
         let (cause, reason) = (FlushCause::Joined, "joined".to_owned());
         let last = Flushed { cause, namespaces: None, reason, number: 0 };
         Self { last: Arc::new(last), at: boot.0 / 1000 }
     }
 
-    /// One more; `None` for all namespaces.
+    /// Records a flush of `namespaces`, or of all namespaces if `None`, and returns its event.
     pub(crate) fn add(
         &mut self,
         now: Now,
@@ -42,7 +43,11 @@ impl Flushes {
         Arc::clone(&self.last)
     }
 
-    /// The number of the last one, and what to tell who asks this.
+    /// Returns the number of the last flush, and one event that covers the flushes a watcher has
+    /// missed.
+    ///
+    /// `last_seen` is the number of the last flush that the watcher received. On its first request,
+    /// the timestamp of its `cursor` is used instead.
     pub(super) fn beyond(
         &self,
         last_seen: Option<u64>,
@@ -51,14 +56,14 @@ impl Flushes {
         let number = self.last.number;
         let missed = match (last_seen, cursor) {
             (Some(told), _) => number - told,
-            // How many it missed is not known.
+            // The cursor predates the last flush, and the number of missed flushes is unknown.
             (None, Some(cursor)) if (1..=self.at).contains(&cursor.at) => u64::MAX,
             (None, _) => 0,
         };
         let told = match missed {
             0 => None,
             1 => Some(Arc::clone(&self.last)),
-            // What the others dropped is not known any more.
+            // The scope of earlier flushes is not retained, so report all namespaces.
             _ => Some(Arc::new(Flushed { namespaces: None, ..Flushed::clone(&self.last) })),
         };
         (number, told)

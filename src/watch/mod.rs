@@ -2,9 +2,9 @@
 //!
 //! The event loop broadcasts batches on one bounded channel, which each watcher reads at its own
 //! pace. A separate thread wakes waiting watchers ([`notifier`]). Each watcher restores sequence
-//! order itself ([`sequencer`]). When it falls behind, resumes from a cursor or sees a gap, it requests
-//! the missing records from the repair log ([`page`]). Idle and stalled watchers therefore add no
-//! work to the event loop, and a lagging watcher learns exactly which records it missed.
+//! order itself ([`sequencer`]). When it falls behind, resumes from a cursor or sees a gap, it
+//! requests the missing records from the repair log ([`page`]). Idle and stalled watchers therefore
+//! add no work to the event loop, and a lagging watcher learns exactly which records it missed.
 
 mod cursor;
 mod event;
@@ -42,62 +42,66 @@ pub(crate) use self::sequencer::Part;
 pub use self::topic::InvalidTopic;
 pub(crate) use self::unpack::Unpacker;
 
-/// A question of a watcher, and where it waits for the answer.
+/// A watcher's page request and the channel for its response.
 pub(crate) type Asked = (Question, oneshot::Sender<Page>);
 
-/// What the loop shares with all watchers.
+/// State shared between the event loop and all watchers.
 pub(crate) struct Channel {
-    /// `None` says that the mesh was left. Nobody waits for it: see the notifier.
+    /// Live batches. `None` signals that the peer has left the mesh. Watchers never wait on this
+    /// channel directly; the notifier wakes them.
     batches: broadcast::Sender<Option<WatchBatch>>,
     notifier: Notifier,
-    /// No watcher asks before it was answered, so there is one for each at most; `None` once the loop has
-    /// ended.
+    /// Pending page requests, or `None` once the event loop has stopped. Each watcher has at most
+    /// one request in flight, which bounds the queue.
     questions: Mutex<Option<VecDeque<Asked>>>,
-    /// Ends the loop's sleep.
+    /// Wakes the event loop.
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Channel {
-    /// For watchers that may be so many batches behind before they ask for them.
+    /// Creates a channel on which watchers can lag by `capacity` batches before they must read the
+    /// log.
     pub(crate) fn new(batches: usize, wake: Box<dyn Fn() + Send + Sync>) -> Self {
         let questions = Mutex::new(Some(VecDeque::new()));
         let (batches, notifier) = (broadcast::channel(batches).0, Notifier::new());
         Self { batches, notifier, questions, wake }
     }
 
-    /// How many watch.
+    /// Returns the number of watchers.
     pub(crate) fn watchers(&self) -> usize {
         self.batches.receiver_count()
     }
 
-    /// Tells all of them. Takes the same time however many they are, and whatever their wakers do.
+    /// Sends a batch to all watchers. The cost is independent of their number and of their wakers.
     pub(crate) fn tell(&self, batch: WatchBatch) {
-        // Without watchers there is nobody to tell.
+        // Sending fails only if there are no watchers.
         let _ = self.batches.send(Some(batch));
         self.notifier.notify();
     }
 
-    /// At most so many questions, the oldest first. For the loop.
+    /// Dequeues up to `limit` requests, oldest first. Called by the event loop.
     pub(crate) fn take(&self, most: usize) -> Vec<Asked> {
         let mut questions = self.questions();
         questions.as_mut().map_or_else(Vec::new, |all| all.drain(..all.len().min(most)).collect())
     }
 
-    /// Gives a watcher the answer to its question. Takes as long as [`tell`](Self::tell).
+    /// Sends a page to a watcher. Like [`broadcast`](Self::broadcast), it leaves waking to the
+    /// notifier.
     pub(crate) fn answer(&self, watcher: oneshot::Sender<Page>, page: Page) {
         self.notifier.answer([(watcher, Some(page))]);
     }
 
-    /// The loop has ended: watchers are told, and nothing is answered any more.
+    /// Closes the channel when the event loop stops. Notifies all watchers and fails pending
+    /// requests.
     pub(crate) fn end(&self) {
-        // First: those who subscribe afterwards find it so.
+        // Close the queue first, so that later subscribers see that the channel is closed.
         let unanswered = self.questions().take();
         self.notifier.answer(unanswered.into_iter().flatten().map(|(_, watcher)| (watcher, None)));
         let _ = self.batches.send(None);
         self.notifier.notify();
     }
 
-    /// The answer fails once the loop has ended.
+    /// Queues a page request. The returned receiver fails once the event loop has stopped.
     fn ask(&self, question: Question) -> oneshot::Receiver<Page> {
         let (sender, answer) = oneshot::channel();
         let mut questions = self.questions();
@@ -114,21 +118,21 @@ impl Channel {
     }
 }
 
-/// Where the batches come out.
+/// A subscription to the live batches of a [`Channel`].
 struct Batches {
     told: broadcast::Receiver<Option<WatchBatch>>,
     channel: Arc<Channel>,
 }
 
 impl Batches {
-    /// From now on; `None` once the loop has ended.
+    /// Subscribes to future batches. Returns `None` if the event loop has stopped.
     fn subscribe(channel: Arc<Channel>) -> Option<Self> {
         let told = channel.batches.subscribe();
         let is_open = channel.questions().is_some();
         is_open.then_some(Self { told, channel })
     }
 
-    /// The next one that is there already: `Some(None)` at the end.
+    /// Returns the next batch without waiting, or `Some(None)` if the channel is closed.
     fn try_next(&mut self) -> Option<Option<WatchBatch>> {
         receive(&mut self.told)
     }
@@ -163,7 +167,7 @@ fn receive(told: &mut broadcast::Receiver<Option<WatchBatch>>) -> Option<Option<
 /// [`watch_capacity`](crate::MeshBuilder::watch_capacity) batches behind misses some and receives
 /// [`WatchBatch::Lagged`]. Use [`Watch`] for ordering, filtering and resumption.
 pub struct BatchWatch {
-    /// `None` once the mesh was left.
+    /// `None` once the peer has left the mesh.
     batches: Option<Batches>,
     _membership: Option<Arc<dyn Send + Sync>>,
 }
@@ -178,7 +182,7 @@ impl BatchWatch {
         Self { _membership: membership, ..self }
     }
 
-    /// The next batch, if there is one by now. Nobody is woken for later ones.
+    /// Returns the next batch if one is ready, without registering a waker.
     #[cfg(feature = "regions")]
     pub(crate) fn try_next(&mut self) -> Option<WatchBatch> {
         self.batches.as_mut()?.try_next()?
@@ -203,7 +207,8 @@ impl BatchWatch {
 /// [`WatchEvent::Lagged`]. Records that follow a lost one are therefore delayed until it has been
 /// repaired or declared unrecoverable. There is no ordering between different origins.
 ///
-/// A watch keeps its peer in the mesh until it is dropped or [`leave`](crate::Mesh::leave) is called.
+/// A watch keeps its peer in the mesh until it is dropped or [`leave`](crate::Mesh::leave) is
+/// called.
 ///
 /// # Examples
 ///
@@ -223,30 +228,31 @@ impl BatchWatch {
 #[doc(alias("subscription", "change_feed"))]
 pub struct Watch {
     order: Order,
-    /// `None` once the mesh was left.
+    /// `None` once the peer has left the mesh.
     source: Option<Source>,
     _membership: Option<Arc<dyn Send + Sync>>,
 }
 
-/// Where a watcher has it from.
+/// A watcher's connection to the event loop.
 struct Source {
     batches: Batches,
-    /// A question under way.
+    /// The response to the page request in flight, if any.
     asked: Option<oneshot::Receiver<Page>>,
 }
 
 impl Watch {
-    /// Begins when the loop has said where.
+    /// Creates a watch, and waits for the event loop to establish its starting position.
     pub(crate) async fn begin(
         channel: Option<Arc<Channel>>,
         filter: WatchFilter,
         hasher: &KeyHasher,
     ) -> Self {
-        // Before it asks: what comes between the two is told twice, and dropped once.
+        // Subscribe before the first request. Batches in between then arrive twice and are
+        // deduplicated, rather than being missed.
         let batches = channel.and_then(Batches::subscribe);
         let source = batches.map(|batches| Source { batches, asked: None });
         let mut watch = Self { order: Order::new(filter, hasher), source, _membership: None };
-        // It asks, and takes the answer.
+        // The first step sends the request, and the second receives the response.
         watch.go_on().await;
         watch.go_on().await;
         watch
@@ -281,7 +287,7 @@ impl Watch {
         self.order.cursor()
     }
 
-    /// The next part, if there is one by now.
+    /// Returns the next chunk of records if one is ready.
     #[cfg(feature = "regions")]
     pub(crate) fn try_part(&mut self) -> Option<Part> {
         loop {
@@ -293,32 +299,32 @@ impl Watch {
         }
     }
 
-    /// See [`Order::catch_up`].
+    /// See [`Sequencer::catch_up`].
     #[cfg(feature = "regions")]
     pub(crate) const fn catch_up(&mut self) -> usize {
         self.order.catch_up()
     }
 
-    /// See [`Order::caught_up`].
+    /// See [`Sequencer::caught_up`].
     #[cfg(feature = "regions")]
     pub(crate) const fn caught_up(&self) -> usize {
         self.order.caught_up()
     }
 
-    /// Whether the log had more than it was told last.
+    /// Returns `true` if the log may have records that this watch has not read yet.
     #[cfg(feature = "regions")]
     pub(crate) const fn is_reading_on(&self) -> bool {
         self.order.is_behind()
     }
 
-    /// Waits until there may be one. Returns false when the mesh was left.
+    /// Waits until a chunk may be ready. Returns `false` once the peer has left the mesh.
     #[cfg(feature = "regions")]
     pub(crate) async fn changed(&mut self) -> bool {
         self.go_on().await;
         self.source.is_some()
     }
 
-    /// One step: takes an answer, or what the loop told by itself, or asks.
+    /// Performs one step: receives a page, receives a live batch, or sends a page request.
     async fn go_on(&mut self) {
         let Some(source) = &mut self.source else { return };
         if !source.go_on(&mut self.order).await {
@@ -328,7 +334,7 @@ impl Watch {
 }
 
 impl Source {
-    /// False when the mesh was left.
+    /// Performs one step. Returns `false` once the peer has left the mesh.
     async fn go_on(&mut self, order: &mut Order) -> bool {
         if let Some(asked) = &mut self.asked {
             let Ok(page) = woken(asked).await else { return false };

@@ -19,39 +19,40 @@ use weft_cache::sync::Worker;
 
 use super::page::Page;
 
-/// For a watcher that asked: what it gets, or nothing any more.
+/// A watcher's response channel and its page, or `None` to fail the request.
 pub(super) type Answer = (oneshot::Sender<Page>, Option<Page>);
 
-/// See the module.
+/// A handle to the thread that wakes watchers.
 pub(super) struct Notifier {
-    /// The thread ends when this is gone. So it comes before the worker, whose drop wakes the thread once more.
+    /// The thread exits once this is dropped. It is declared before `thread`, whose drop unparks
+    /// the thread one last time.
     work: Arc<Work>,
-    /// Somebody has begun to wait since the last call.
+    /// Whether a watcher has started waiting since the last notification.
     is_awaited: AtomicBool,
     thread: Worker,
 }
 
-/// What there is to do for the thread.
+/// Pending work for the notifier thread.
 #[derive(Default)]
 struct Work {
     watchers: Notify,
-    /// They are to be woken. That the thread is woken does not say so: a waker that blocks may have taken the
-    /// signal for its own.
+    /// Whether watchers need to be woken. Unparking the thread is not enough to signal this,
+    /// because a waker that blocks may consume the unpark token.
     is_called: AtomicBool,
-    /// Those of watchers that went meanwhile are among them.
+    /// Undelivered responses, including those for watchers that have since been dropped.
     answers: Mutex<Vec<Answer>>,
 }
 
 impl Work {
-    /// False if there was nothing to do.
+    /// Delivers responses and wakes watchers. Returns `false` if there was nothing to do.
     fn go_on(&self) -> bool {
         let answers = mem::take(&mut *self.answers.lock().unwrap_or_else(PoisonError::into_inner));
         let has_answers = !answers.is_empty();
         for (watcher, page) in answers {
-            // It may be gone.
+            // The watcher may have been dropped.
             let _ = page.map(|page| watcher.send(page));
         }
-        let is_called = self.is_called.swap(false, AcqRel); // partner: the store in `notify`
+        let is_called = self.is_called.swap(false, AcqRel); // Pairs with the store in `notify`.
         if is_called {
             self.watchers.notify_waiters();
         }
@@ -60,31 +61,34 @@ impl Work {
 }
 
 impl Notifier {
-    /// Its thread is started when somebody waits.
+    /// Creates a notifier. Its thread starts on first use.
     pub(super) fn new() -> Self {
         Self { work: Arc::default(), is_awaited: AtomicBool::new(false), thread: Worker::new() }
     }
 
-    /// What ends with the next [`notify`](Self::notify). Look for what you wait for after this call and before
-    /// you await the result: it may have come already.
+    /// Returns a future that completes on the next [`notify`](Self::notify).
+    ///
+    /// To avoid a lost wakeup, check the awaited condition after this call and before awaiting the
+    /// future.
     pub(super) fn listen(&self) -> Notified<'_> {
         let notified = self.work.watchers.notified();
-        self.is_awaited.store(true, Release); // partner: the swap in `notify`
-        fence(SeqCst); // partner: the one in `notify`
+        self.is_awaited.store(true, Release); // Pairs with the swap in `notify`.
+        fence(SeqCst); // Pairs with the fence in `notify`.
         notified
     }
 
-    /// Wakes all who wait. To be called after what they wait for is there.
+    /// Wakes all waiting watchers. Call this after publishing the data that they wait for.
     pub(super) fn notify(&self) {
-        // Either this sees that somebody waits, or they see what is there.
+        // Pairs with the fence in `listen`: either this call sees the waiter, or the waiter sees
+        // the data.
         fence(SeqCst);
         if self.is_awaited.swap(false, AcqRel) {
-            self.work.is_called.store(true, Release); // partner: the swap in `go_on`
+            self.work.is_called.store(true, Release); // Pairs with the swap in `run_once`.
             self.wake();
         }
     }
 
-    /// Gives answers to those who asked.
+    /// Queues responses for delivery on the notifier thread.
     pub(super) fn answer(&self, answers: impl IntoIterator<Item = Answer>) {
         let mut waiting = self.work.answers.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.extend(answers);
@@ -103,14 +107,15 @@ impl Notifier {
                     continue;
                 }
                 drop(there);
-                // That may have been the last one, and have called wakers.
+                // If that was the last reference, dropping it may have run wakers that consumed the
+                // unpark token, so check again before parking.
                 if work.strong_count() > 0 {
                     thread::park();
                 }
             }
         };
         if self.thread.wake("weft-watchers", run).is_err() {
-            // The system has no thread for us. The next call asks for one again.
+            // The thread could not be spawned, so do the work inline. The next call tries again.
             self.work.go_on();
         }
     }
@@ -154,6 +159,6 @@ mod tests {
         assert!(second.as_mut().poll(&mut Context::from_waker(&tells)).is_pending());
         notifier.notify();
         release.send(()).unwrap();
-        is_told.recv_timeout(Duration::from_secs(30)).expect("it was called");
+        is_told.recv_timeout(Duration::from_secs(30)).expect("second watcher should be woken");
     }
 }

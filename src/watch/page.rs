@@ -17,58 +17,64 @@ use super::event::{AppliedBatch, Flushed};
 use super::flushes::Flushes;
 use super::unpack::Unpacker;
 
-/// A page ends with the batch that reaches this: a few hundred microseconds of the loop's time.
+/// Page size limit, which bounds a read to a few hundred microseconds of event loop time. The batch
+/// that reaches the limit is still included.
 const PAGE_BYTES: usize = 128 * 1024;
-/// What a batch costs beside its bytes.
+/// The fixed cost charged for each batch in addition to its size.
 const BATCH_COST: usize = 1024;
-/// Calendars of hosts differ by less, and so do the moments at which peers forget a stream. One that was
-/// forgotten this long before a cursor was made, and is not in it, is told as missing once too often.
+/// Assumed bound on the wall clock skew between hosts, and on the difference between the times at
+/// which peers forget a stream.
+///
+/// A stream that is absent from a cursor and was forgotten up to this long before the cursor's
+/// timestamp may be reported as missing again.
 const CALENDARS_AGREE: Duration = Duration::from_secs(10);
-/// Cursors name a stream for so long after it was forgotten. A peer that was cut off for longer forgets it later than
-/// the others, and tells it anew to who comes from them.
+/// How long cursors keep the position of a forgotten stream.
+///
+/// A peer that was partitioned for longer forgets the stream later than the others, and delivers it
+/// again to watchers that resume from them.
 const FORGOTTEN_KEPT: Duration = Duration::from_secs(600);
 const _: () = assert!(FORGOTTEN_KEPT.as_secs() > 2 * CALENDARS_AGREE.as_secs());
 
-/// What a watcher asks: what there is beyond its cursor.
+/// A watcher's request for the records after its cursor.
 #[derive(Debug)]
 pub(crate) struct Question {
-    /// Up to where it was told; `None` to begin now.
+    /// The watcher's position, or `None` to start at the current position.
     pub(super) cursor: Option<Cursor>,
-    /// It begins now, and at this peer: of a stream that is new to it, it wants what came after this peer
-    /// had taken it up.
+    /// Whether the watch started at this peer's current position. If so, a stream that is new to
+    /// the watcher starts where this peer adopted it.
     pub(super) begins_here: bool,
-    /// The number of the last flush that it was told of; `None` if it has not asked yet.
+    /// The number of the last flush that the watcher received, or `None` on its first request.
     pub(super) flushes: Option<u64>,
-    /// How many it has asked. Each answer begins with another stream, so that a busy one leaves room for
-    /// others.
+    /// The number of requests so far, including this one. It rotates the stream that a page starts
+    /// with, so that a busy stream cannot starve the others.
     pub(super) number: usize,
 }
 
-/// An answer.
+/// The response to a [`PageRequest`].
 #[derive(Debug)]
 pub(crate) struct Page {
-    /// Where what is told begins.
+    /// The position before the first item.
     pub(super) cursor: Cursor,
     pub(super) told: Vec<Told>,
     /// The number of this peer's last flush.
     pub(super) flushes: u64,
-    /// Whether this is all there is.
+    /// Whether the page reaches the end of the log.
     pub(super) is_whole: bool,
 }
 
-/// Something for a watcher, in its order.
+/// An item queued for delivery to a watcher.
 #[derive(Debug)]
 pub(super) enum Told {
-    /// Records of a batch, from this number on.
+    /// The records of a batch, starting at this sequence number.
     Batch(Arc<AppliedBatch>, u64),
     Missing(Missing),
     Flushed(Arc<Flushed>),
-    /// Nothing of what was forgotten before this moment of the calendar is left to tell, and these streams
-    /// need no mark any more.
+    /// The end of the log: a wall-clock time before which all forgotten streams have been
+    /// delivered, and the streams that can be removed from the cursor.
     Upto(u64, Vec<StreamId>),
 }
 
-/// Records that the log does not have.
+/// A range of records that the log does not have.
 #[derive(Debug)]
 pub(super) struct Missing {
     pub(super) stream: StreamId,
@@ -79,7 +85,7 @@ pub(super) struct Missing {
 }
 
 impl Page {
-    /// Records that were asked for and are not to be had.
+    /// Returns the number of requested records that the log does not have.
     pub(crate) fn missing(&self) -> u64 {
         let missing = |told: &Told| match told {
             Told::Missing(missing) => missing.to - missing.from + 1,
@@ -89,21 +95,24 @@ impl Page {
     }
 }
 
-/// The moment of a cursor, which may be by a calendar that is ahead of this peer's. It counts as no younger than
-/// the first record of this peer that it lacks. Where that has left the log, it is told as missing anyway.
+/// Returns the cursor's timestamp, corrected for a source whose wall clock is ahead of this peer's.
+///
+/// The result is no later than the first record of this peer that the cursor lacks. If that record
+/// has left the log, it is reported as missing anyway.
 fn moment_here(node: &Node, now: Now, cursor: &Cursor) -> u64 {
     let mark = cursor.marks.get(&StreamId::of(node.origin())).copied().unwrap_or(0);
     let since = now.at.saturating_since(node.issued_at(Seq(mark + 1)).unwrap_or(now.at));
     let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
     let latest = now.wall.as_millis().saturating_sub(since);
     if mark == 0 && Duration::from_millis(cursor.at.saturating_sub(latest)) > CALENDARS_AGREE {
-        // Nothing shows that this process had begun.
+        // The cursor gives no evidence that it was created after this process started.
         return node.origin().boot.0 / 1000;
     }
     cursor.at.min(latest)
 }
 
-/// Answers a question. What the node has applied must have been told to all watchers.
+/// Reads the page for a request. All records that the node has applied must already have been
+/// broadcast.
 pub(crate) fn read(
     node: &Node,
     now: Now,
@@ -132,14 +141,16 @@ pub(crate) fn read(
     reader.told.extend(flushed.map(Told::Flushed));
     let mut page = Page { cursor, told: Vec::new(), flushes: last_flush, is_whole: false };
     let marks = &mut page.cursor.marks;
-    // Processes that come and go without a record leave nothing.
+    // Drop empty positions, so that processes that never published do not accumulate in the cursor.
     marks.retain(|_, mark| *mark > 0);
 
-    // Before the others: a cursor that has moved on in a live stream is done with these.
+    // Read forgotten streams first, because a cursor that has advanced in a live stream counts as
+    // having finished them.
     let mut done = Vec::new();
     for (origin, last, since) in node.forgotten_streams() {
         let stream = StreamId::of(origin);
-        // Who does not know it has missed all of it, if it came and went after the cursor was made.
+        // A stream that is absent from the cursor was missed entirely if it was forgotten after the
+        // cursor's timestamp.
         let is_news = gone_for(since) <= age + CALENDARS_AGREE;
         let known = marks.get(&stream).copied();
         let Some(mark) = known.or_else(|| is_news.then_some(0)) else { continue };
@@ -174,12 +185,12 @@ struct Reader<'a> {
     node: &'a Node,
     unpacker: &'a mut Unpacker,
     told: Vec<Told>,
-    /// Bytes that the page can still take.
+    /// Remaining capacity of the page in bytes.
     room: usize,
 }
 
 impl Reader<'_> {
-    /// Takes `next..=held` of a stream; false when the page was full before its end.
+    /// Reads the range `next..=end` of a stream. Returns `false` if the page filled up first.
     fn read(&mut self, origin: Origin, mut next: u64, held: u64) -> bool {
         if next > held {
             return true;
@@ -188,7 +199,7 @@ impl Reader<'_> {
             if self.room == 0 {
                 return false;
             }
-            // It was opened before it came into the log.
+            // Batches are validated before they enter the log, so this does not fail.
             let Ok(body) = batch.open() else { continue };
             let (first, last) = (batch.first, batch.last().0);
             if first.0 > next {

@@ -15,48 +15,53 @@ use super::event::{AppliedBatch, WatchBatch, WatchEvent};
 use super::filter::{Wanted, WatchFilter};
 use super::page::{Missing, Page, Question, Told};
 
-/// See the module.
+/// The sans-I/O state machine that orders the events of one watcher.
 #[derive(Debug)]
 pub(crate) struct Order {
     wanted: Wanted,
-    /// Moves with each event that is given out.
+    /// Advances with each delivered event.
     cursor: Cursor,
-    /// It begins now, and not after another watcher's cursor.
+    /// Whether the watch started at this peer's current position rather than from a saved cursor.
     begins_here: bool,
-    /// The cursor says something: it was given, or the loop has said where now is.
+    /// Whether `cursor` is valid, because the caller supplied it or the event loop has initialized
+    /// it.
     has_begun: bool,
-    /// There may be more in the loop's log.
+    /// Whether the log may have records that have not been read.
     is_behind: bool,
-    /// Up to where more is applied of a stream than was told, as far as known.
+    /// The last reported applied position of each stream. Any records between the cursor and this
+    /// position must be read from the log.
     held: BTreeMap<StreamId, u64>,
     ready: VecDeque<Told>,
-    /// The number of the last flush that it was told of, or after which it began.
+    /// The number of the last flush that was delivered or that preceded the start of the watch.
     flushes: Option<u64>,
+    /// The number of page requests made so far.
     questions: usize,
-    /// Whatever came by itself, this question is to be asked.
+    /// Page requests are made until `requests` reaches this number, regardless of live batches.
     wanted_question: usize,
-    /// The last one of which all was given out that there was.
+    /// The number of the last request whose records have all been delivered, up to the end of the
+    /// log.
     #[cfg(feature = "regions")]
     caught_up: usize,
-    /// A bug on purpose: what comes is told as it comes.
+    /// Injected bug: delivers batches in arrival order instead of sequence order.
     #[cfg(feature = "planted")]
     pub(crate) tells_on_arrival: bool,
 }
 
-/// What comes next, in the order of each stream.
+/// An unfiltered unit of delivery, in the order of each stream.
 #[cfg(feature = "regions")]
 #[derive(Debug)]
 pub(crate) enum Part {
-    /// The records of a batch, from this one on.
+    /// The records of a batch, starting at this index.
     Batch(Arc<AppliedBatch>, usize),
-    /// Records that are not to be had here.
+    /// A range of records that this peer's log does not have.
     Missing,
-    /// What the caches here dropped for such.
+    /// A flush of this peer's caches, caused by lost records.
     Flushed(Arc<Flushed>),
 }
 
 impl Order {
-    /// Begins after the filter's cursor, or now: when its first question is answered.
+    /// Creates a sequencer that starts after the filter's cursor or, without one, at the position
+    /// in the first response.
     pub(crate) fn new(filter: WatchFilter, hasher: &KeyHasher) -> Self {
         let (wanted, after) = Wanted::new(filter, hasher);
         Self {
@@ -77,30 +82,31 @@ impl Order {
         }
     }
 
-    /// Where it is, once it has begun.
+    /// Returns the current position, or `None` before it is initialized.
     pub(crate) fn cursor(&self) -> Option<&Cursor> {
         self.has_begun.then_some(&self.cursor)
     }
 
-    /// Whether what the loop tells can wait: it has to be asked first.
+    /// Returns `true` if a page must be requested before any more live batches are processed.
     pub(super) const fn is_behind(&self) -> bool {
         self.is_behind || self.questions < self.wanted_question
     }
 
-    /// Has the loop asked for all that there is by now. It is given out once [`caught_up`](Self::caught_up) is what this returns.
+    /// Forces a page request for all records applied so far, and returns its number. Those records
+    /// have been delivered once [`caught_up`](Self::caught_up) reaches that number.
     #[cfg(feature = "regions")]
     pub(crate) const fn catch_up(&mut self) -> usize {
         self.wanted_question = self.questions + 1;
         self.wanted_question
     }
 
-    /// The last question after which everything was given out that there was then.
+    /// Returns the number of the last request up to which all records have been delivered.
     #[cfg(feature = "regions")]
     pub(crate) const fn caught_up(&self) -> usize {
         self.caught_up
     }
 
-    /// The next event, if there is one.
+    /// Returns the next event that matches the filter, if one is ready.
     pub(crate) fn next(&mut self) -> Option<WatchEvent> {
         while let Some(told) = self.ready.pop_front() {
             match told {
@@ -124,7 +130,8 @@ impl Order {
                 }
                 Told::Flushed(flushed) => return Some(WatchEvent::Flushed(flushed)),
                 Told::Upto(at, done) => {
-                    // Together: the moment says that these were told.
+                    // Update both together, because the timestamp implies that these streams were
+                    // delivered.
                     self.cursor.at = at;
                     for stream in done {
                         self.cursor.marks.remove(&stream);
@@ -135,7 +142,7 @@ impl Order {
         None
     }
 
-    /// As [`next`](Self::next), many records at a time, whatever the filter says.
+    /// Like [`next`](Self::next), but returns many records at a time and ignores the filter.
     #[cfg(feature = "regions")]
     pub(crate) fn next_part(&mut self) -> Option<Part> {
         while let Some(told) = self.ready.pop_front() {
@@ -162,12 +169,12 @@ impl Order {
         None
     }
 
-    /// Takes what the loop tells to all. To be called when there is no [`next`](Self::next) event.
+    /// Handles a live broadcast. Call this only after [`next`](Self::next) has returned `None`.
     pub(crate) fn take(&mut self, told: WatchBatch) {
         match told {
             WatchBatch::Applied(batch) => self.take_applied(batch),
             WatchBatch::Flushed(flushed) => {
-                // What was given up is in no batch.
+                // Lost records appear in no batch, so only a page can move the cursor past them.
                 self.is_behind = true;
                 if self.flushes.is_none_or(|told| told < flushed.number) {
                     self.flushes = Some(flushed.number);
@@ -185,7 +192,7 @@ impl Order {
             return self.ready.push_back(Told::Batch(batch, first));
         }
         let Some(&mark) = self.cursor.marks.get(&batch.stream) else {
-            // The loop knows where it begins.
+            // Only the event loop knows where a new stream starts.
             self.is_behind = true;
             return;
         };
@@ -195,7 +202,8 @@ impl Order {
         }
     }
 
-    /// What to ask the loop, if anything. To be called when there is nothing left of what it told by itself.
+    /// Returns the next page request, if one is needed. Call this only after all pending live
+    /// batches have been handled.
     pub(crate) fn question(&mut self) -> Option<Question> {
         let marks = &self.cursor.marks;
         self.held.retain(|stream, held| marks.get(stream).is_some_and(|mark| mark < held));
@@ -212,7 +220,7 @@ impl Order {
         })
     }
 
-    /// Takes the answer.
+    /// Handles the response to a page request.
     pub(crate) fn answer(&mut self, page: Page) {
         self.cursor = page.cursor;
         self.has_begun = true;

@@ -15,7 +15,7 @@ const MESSAGE: &str = "message";
 )]
 pub struct InvalidTopic(String);
 
-/// The words that are wanted: see [`WatchFilter::topic`](super::WatchFilter::topic).
+/// A parsed topic pattern, split into words. See [`WatchFilter::topic`](super::WatchFilter::topic).
 #[derive(Clone, Debug)]
 pub(super) struct Topic(Vec<String>);
 

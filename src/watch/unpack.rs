@@ -12,10 +12,10 @@ use weft_proto::wire::note::Note;
 use super::cursor::StreamId;
 use super::event::{AppliedBatch, AppliedRun};
 
-/// Names of origins that are remembered; beyond it they are looked up again.
+/// Maximum cached origin names. The cache is cleared when it is full.
 const NAMES_MAX: usize = 4_096;
 
-/// See the module.
+/// A batch decoder with a cache of origin names.
 pub(crate) struct Unpacker {
     hasher: KeyHasher,
     names: BTreeMap<PeerId, Arc<str>>,
@@ -26,8 +26,10 @@ impl Unpacker {
         Self { hasher, names: BTreeMap::new() }
     }
 
-    /// A batch that was applied, or numbered, at this moment of the monotonic clock. `is_last` unless more
-    /// of its stream is about to be told: watchers would ask for that.
+    /// Decodes a batch that was applied or published at `applied_at` on the monotonic clock.
+    ///
+    /// `is_last` must be `false` if more batches of the stream are about to be broadcast.
+    /// Otherwise, watchers would request them from the log.
     pub(crate) fn unpack(
         &mut self,
         node: &Node,
@@ -87,14 +89,15 @@ impl Unpacker {
         }
     }
 
-    /// The peer's name, or its number in hex where the name is not known.
+    /// Returns the peer's name, or its ID in hexadecimal if the name is unknown.
     pub(crate) fn name_of(&mut self, node: &Node, peer: PeerId) -> Arc<str> {
         if let Some(name) = self.names.get(&peer) {
             return Arc::clone(name);
         }
         let own = (node.origin().peer == peer).then(|| node.config().name.as_str());
         let Some(name) = own.or_else(|| node.name_of(peer).map(|name| name.as_str())) else {
-            // Not a member yet, or no longer: its number must do, and is not remembered.
+            // The peer is not currently a member. Do not cache the fallback, as its name may become
+            // known.
             return peer.to_string().into();
         };
         if self.names.len() == NAMES_MAX {

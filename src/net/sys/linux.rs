@@ -18,22 +18,24 @@ use std::net::UdpSocket;
 use super::{Message, RecvOutcome, Via};
 use crate::net::arena::{RecvArena, SLOTS};
 
-const _: () = assert!(SLOTS <= quinn_udp::BATCH_SIZE, "one recvmmsg fills all slots");
+const _: () =
+    assert!(SLOTS <= quinn_udp::BATCH_SIZE, "one recvmmsg call must be able to fill all slots");
 
-/// Messages per `sendmmsg`. Past a few dozen the system call's own cost no longer shows, and this
-/// many headers (11 KiB) still sit on the stack.
+/// Maximum messages per `sendmmsg`. Beyond a few dozen the system call overhead is negligible, and
+/// this many headers (11 KiB) still fit on the stack.
 const SEND_BATCH: usize = 64;
 
-/// The kernel doubles what is asked for, for its own bookkeeping, and reports the double.
+/// The kernel doubles a requested buffer size to allow for its own overhead, and reports the
+/// doubled value.
 pub(in crate::net) const BUFFER_OVERHEAD_FACTOR: usize = 2;
 
-/// The flag of `/sys/class/net/NAME/flags` for interfaces that carry multicast (IFF_MULTICAST).
+/// The bit in `/sys/class/net/NAME/flags` that indicates multicast support.
 const FLAG_MULTICAST: u32 = libc::IFF_MULTICAST as u32;
 
-/// How many values the kernel reports about a socket's memory; `SK_MEMINFO_DROPS` is the last.
+/// The number of values that `SO_MEMINFO` returns, of which `SK_MEMINFO_DROPS` is the last.
 const MEMINFO_VALUES: usize = libc::SK_MEMINFO_DROPS as usize + 1;
 
-/// A socket that is set up for joined receiving.
+/// Per-socket state for batched receiving with GRO.
 #[derive(Debug)]
 pub(in crate::net) struct Native {
     state: UdpSocketState,
@@ -42,8 +44,8 @@ pub(in crate::net) struct Native {
 impl Native {
     pub(super) fn new(socket: &UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new(UdpSockRef::from(socket))?;
-        // quinn-udp also asks for the destination, the traffic class and a time stamp of every
-        // datagram. Nobody here reads them, and each costs the kernel a copy per message.
+        // `quinn-udp` also enables reporting of each datagram's destination, traffic class and
+        // timestamp. They are unused here, and each costs the kernel a copy per message.
         for (level, option) in [
             (libc::SOL_SOCKET, libc::SO_TIMESTAMPNS),
             (libc::IPPROTO_IP, libc::IP_PKTINFO),
@@ -51,7 +53,7 @@ impl Native {
             (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
             (libc::IPPROTO_IPV6, libc::IPV6_RECVTCLASS),
         ] {
-            // Options of the other family are refused, and none of them matters.
+            // Options of the other address family fail, and none is needed for correctness.
             let _ = set_option(socket.as_fd(), level, option, 0);
         }
         Ok(Self { state })
@@ -66,7 +68,7 @@ impl Native {
         self.state.gro_segments() > 1
     }
 
-    /// One `recvmmsg` into the buffers that the arena offers.
+    /// Receives into the arena with one `recvmmsg` call.
     pub(super) fn recv(&self, socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
         let mut offered = 0;
         let messages = arena.fill(|mut slots, metas| {
@@ -80,7 +82,7 @@ impl Native {
     }
 }
 
-/// A socket address as the kernel reads it.
+/// A socket address in the kernel's representation.
 #[derive(Clone, Copy)]
 #[repr(C)]
 union Name {
@@ -89,7 +91,7 @@ union Name {
 }
 
 impl Name {
-    /// The address, and how long it is.
+    /// Converts `to`, and returns it with its length in bytes.
     fn new(to: SocketAddr) -> (Self, libc::socklen_t) {
         match to {
             SocketAddr::V4(v4) => {
@@ -119,7 +121,8 @@ fn in_addr(ip: std::net::Ipv4Addr) -> libc::in_addr {
     libc::in_addr { s_addr: u32::from_ne_bytes(ip.octets()) }
 }
 
-/// Room for a segment size and an interface, aligned as the kernel's control messages are.
+/// A control message buffer, aligned for `cmsghdr`, with capacity for a segment size and an
+/// outgoing interface.
 #[repr(C, align(8))]
 struct Control {
     bytes: [MaybeUninit<u8>; CONTROL_BYTES],
@@ -128,7 +131,7 @@ struct Control {
 
 const CONTROL_BYTES: usize = 64;
 
-// SAFETY: both compute a size and touch no memory.
+// SAFETY: `CMSG_SPACE` only computes a size and accesses no memory.
 const CONTROL_NEEDED: usize = unsafe {
     libc::CMSG_SPACE(size_of::<u16>() as u32)
         + libc::CMSG_SPACE(size_of::<libc::in6_pktinfo>() as u32)
@@ -169,7 +172,8 @@ impl Control {
                 libc::IP_PKTINFO,
                 libc::in_pktinfo {
                     ipi_ifindex: index,
-                    // Unspecified here would mean the interface's first address, not the socket's.
+                    // If this is unspecified, the kernel uses the interface's first address rather
+                    // than the socket's.
                     ipi_spec_dst: in_addr(via.source.unwrap_or(std::net::Ipv4Addr::UNSPECIFIED)),
                     ipi_addr: libc::in_addr { s_addr: 0 },
                 },
@@ -178,7 +182,7 @@ impl Control {
                 libc::IPPROTO_IPV6,
                 libc::IPV6_PKTINFO,
                 libc::in6_pktinfo {
-                    // Unspecified means the socket's own.
+                    // An unspecified address selects the socket's own.
                     ipi6_addr: libc::in6_addr { s6_addr: [0; 16] },
                     ipi6_ifindex: index as _,
                 },
@@ -187,8 +191,10 @@ impl Control {
     }
 }
 
-/// One `sendmmsg` of the first messages; returns how many the kernel took. When the first is
-/// refused, says why; when a later one is, the next call will.
+/// Sends a prefix of `messages` with one `sendmmsg` call and returns how many the kernel accepted.
+///
+/// Fails only if the first message is rejected. An error for a later message is returned by the
+/// next call.
 pub(super) fn send<'a>(
     socket: &UdpSocket,
     messages: impl Iterator<Item = Message<'a>>,
@@ -203,11 +209,12 @@ pub(super) fn send<'a>(
     for ((((name, part), control), header), message) in rows.zip(messages) {
         let (to, name_len) = Name::new(message.to);
         let part = part.write(libc::iovec {
-            // The kernel only reads it; the type serves receiving too.
+            // The kernel only reads the buffer. The pointer is mutable because `iovec` is also used
+            // for receiving.
             iov_base: message.bytes.as_ptr().cast_mut().cast(),
             iov_len: message.bytes.len(),
         });
-        // SAFETY: mmsghdr is integers and pointers, for which zero is a value.
+        // SAFETY: `mmsghdr` contains only integers and raw pointers, for which zero is valid.
         let header = header.write(unsafe { std::mem::zeroed() });
         header.msg_hdr.msg_name = ptr::from_mut(name.write(to)).cast();
         header.msg_hdr.msg_namelen = name_len;
@@ -261,12 +268,12 @@ fn set_option(
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Sets the receive buffer past the system's limit, which takes a privilege.
+/// Sets the receive buffer size, bypassing the system limit. Requires privileges.
 pub(in crate::net) fn force_recv_buffer(socket: &Socket, bytes: usize) -> io::Result<()> {
     force_buffer(socket, libc::SO_RCVBUFFORCE, bytes)
 }
 
-/// Sets the send buffer past the system's limit, which takes a privilege.
+/// Sets the send buffer size, bypassing the system limit. Requires privileges.
 pub(in crate::net) fn force_send_buffer(socket: &Socket, bytes: usize) -> io::Result<()> {
     force_buffer(socket, libc::SO_SNDBUFFORCE, bytes)
 }
@@ -276,11 +283,13 @@ fn force_buffer(socket: &Socket, name: libc::c_int, bytes: usize) -> io::Result<
     set_option(socket.as_fd(), libc::SOL_SOCKET, name, bytes)
 }
 
-/// Has every datagram leave in one piece or not at all. The path MTU the kernel learnt from others
-/// is not heeded (PROBE): a forged message must not shrink what we send.
+/// Disables IP fragmentation of outgoing datagrams.
+///
+/// `PMTUDISC_PROBE` ignores the path MTU that the kernel has learned, so that a forged message
+/// cannot reduce the packet size.
 pub(in crate::net) fn disable_fragmentation(socket: &Socket, v6: bool) -> io::Result<()> {
     let fd = socket.as_fd();
-    // On IPv6 sockets too, for mapped IPv4 addresses.
+    // IPv6 sockets need this too, for IPv4-mapped addresses.
     set_option(fd, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
     if v6 {
         set_option(fd, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE)?;
@@ -289,22 +298,22 @@ pub(in crate::net) fn disable_fragmentation(socket: &Socket, v6: bool) -> io::Re
     Ok(())
 }
 
-/// Keeps away datagrams of groups that some other socket of this host joined.
+/// Stops the socket from receiving multicast groups that only other sockets on this host joined.
 pub(in crate::net) fn restrict_to_joined_groups(socket: &Socket, v6: bool) -> io::Result<()> {
     if v6 {
-        // Kernels before 4.20 lack it, and then what arrives too much is sorted out by content.
+        // Kernels before 4.20 lack this option. The extra datagrams are then filtered by content.
         let _ = socket.set_multicast_all_v6(false);
     }
     SockRef::from(socket).set_multicast_all_v4(false)
 }
 
-/// How many datagrams the kernel dropped because the receive buffer was full, or their checksum
-/// was wrong, since the socket was opened.
+/// Returns how many datagrams the kernel has dropped on this socket because of a full receive
+/// buffer or a bad checksum.
 pub(in crate::net) fn kernel_drops(socket: &UdpSocket) -> Option<u64> {
     let mut values = [0_u32; MEMINFO_VALUES];
     let mut len = size_of_val(&values) as libc::socklen_t;
-    // SAFETY: the descriptor is open for as long as `socket` is borrowed; the pointer and the
-    // length describe `values`, any bytes of which are valid integers, and `len` is ours too.
+    // SAFETY: the descriptor is open for as long as `socket` is borrowed. The pointer and the
+    // length describe `values`, for which any bit pattern is valid, and `len` is a writable local.
     let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),
@@ -317,7 +326,7 @@ pub(in crate::net) fn kernel_drops(socket: &UdpSocket) -> Option<u64> {
     (result == 0).then(|| u64::from(values[libc::SK_MEMINFO_DROPS as usize]))
 }
 
-/// Whether an interface carries multicast. One that does not say is taken to.
+/// Returns whether an interface supports multicast, or `true` if that cannot be determined.
 pub(in crate::net) fn supports_multicast(name: &str) -> bool {
     let Ok(text) = fs::read_to_string(format!("/sys/class/net/{name}/flags")) else {
         return true;
@@ -326,31 +335,31 @@ pub(in crate::net) fn supports_multicast(name: &str) -> bool {
     u32::from_str_radix(digits, 16).map_or(true, |flags| flags & FLAG_MULTICAST != 0)
 }
 
-/// A descriptor that can be read while its number is not zero.
+/// Creates an `eventfd`, which is readable while its counter is nonzero.
 pub(super) fn open_event() -> io::Result<OwnedFd> {
     Ok(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
 }
 
-/// Raises the number of what [`open_event`] made.
+/// Increments the counter of an `eventfd`.
 pub(super) fn set_event(event: &OwnedFd) {
-    // An error means that it is as high as it goes, and so can be read.
+    // An error means that the counter is saturated, so the descriptor is already readable.
     let _ = rustix::io::write(event, &1_u64.to_ne_bytes());
 }
 
-/// Sets the number of what [`open_event`] made to zero.
+/// Resets the counter of an `eventfd` to zero.
 pub(super) fn clear_event(event: &OwnedFd) {
-    // An error means that it is zero.
+    // An error means that the counter is already zero.
     let _ = rustix::io::read(event, &mut [0; size_of::<u64>()]);
 }
 
-/// Makes the kernel refuse to split what this socket sends, as it does where it can't: without
-/// checksums there is nothing to put on each datagram.
+/// Simulates missing GSO support by disabling checksums, which makes the kernel reject GSO
+/// messages.
 #[cfg(test)]
 pub(in crate::net) fn refuse_splitting(socket: &UdpSocket) -> io::Result<()> {
     set_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)
 }
 
-/// Nanoseconds on the system's monotonic clock, the same for every process of the host.
+/// Returns the system's monotonic clock in nanoseconds. All processes on the host share this clock.
 pub(crate) fn monotonic_nanos() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid, writable timespec for the length of the call, which writes nothing

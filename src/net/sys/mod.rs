@@ -1,6 +1,6 @@
 //! Operating system bindings, which contain all the unsafe code in `net`.
 //!
-//! [`Path`] selects native or portable I/O, and the functions set socket options that `socket2`
+//! [`Backend`] selects native or portable I/O, and the functions set socket options that `socket2`
 //! lacks. Only the native receive path keeps per-socket state.
 
 use std::{
@@ -33,69 +33,68 @@ pub(super) use system::{
 #[cfg(all(test, target_os = "linux"))]
 pub(super) use linux::refuse_splitting;
 
-/// Has these called at each fork from now on, on the thread that forks: before it, and after it in the
-/// parent and in the child, where little is allowed. Once a process; later calls have no effect.
+/// Registers fork handlers with `pthread_atfork`. Only the first call in a process has an effect.
+///
+/// The handlers run on the forking thread: `before` ahead of the fork, then `parent` and `child` in
+/// the respective process. Very few operations are safe in `child`.
 pub(crate) fn at_forks(before: extern "C" fn(), parent: extern "C" fn(), child: extern "C" fn()) {
     static ASKED: std::sync::Once = std::sync::Once::new();
     ASKED.call_once(|| {
-        // SAFETY: functions that take nothing and live for ever. Refused for want of memory, it would
-        // leave children without a warning.
+        // SAFETY: the handlers take no arguments and are valid for the life of the process.
+        //
+        // The call can only fail for lack of memory, in which case child processes get no warning.
         unsafe { libc::pthread_atfork(Some(before), Some(parent), Some(child)) };
     });
 }
 
-/// One destination and what it gets.
+/// An outgoing message for one destination.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Message<'a> {
-    /// Destination, in the socket's own family.
+    /// The destination, in the socket's address family.
     pub(super) to: SocketAddr,
-    /// Payload: one datagram, or several.
+    /// The payload of one or more datagrams.
     pub(super) bytes: &'a [u8],
-    /// Where the kernel is to split `bytes` into datagrams.
+    /// The GSO segment size, if the kernel should split `bytes` into datagrams.
     pub(super) segment: Option<u16>,
-    /// Interface to leave by, for multicast.
+    /// The outgoing interface, for multicast.
     pub(super) via: Option<Via>,
 }
 
-/// The interface a multicast datagram leaves by.
+/// The outgoing interface of a multicast datagram.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Via {
-    /// Its index.
     pub(super) index: u32,
-    /// Its IPv4 address, which names it where an index does not.
+    /// The interface's IPv4 address, which identifies it in calls that do not accept an index.
     pub(super) v4: Option<Ipv4Addr>,
-    /// The IPv4 address to send from, where the socket is bound to one.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "others take none"))]
+    /// The source address, if the socket is bound to a specific IPv4 address.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used on Linux"))]
     pub(super) source: Option<Ipv4Addr>,
 }
 
-/// What one look at the socket brought.
+/// The outcome of one batched receive.
 #[derive(Debug)]
 pub(super) struct RecvOutcome {
-    /// How many messages are in the arena now.
+    /// The number of messages now in the arena.
     pub(super) messages: io::Result<usize>,
-    /// How many system calls it took.
+    /// The number of system calls made.
     pub(super) calls: u64,
-    /// Whether the socket is known to have no more, and nobody was told yet.
+    /// Whether the socket is known to be empty even though no `WouldBlock` error was returned.
     pub(super) is_drained: bool,
 }
 
-/// What ends the sleep of a thread: it can be read from the first [`WakeEvent::set`] on, until
-/// [`WakeEvent::clear`].
+/// A descriptor that wakes a thread from `poll`. It is readable from the first [`WakeEvent::set`]
+/// until [`WakeEvent::clear`].
 #[derive(Debug)]
 pub(super) enum WakeEvent {
-    /// A number that the kernel keeps.
+    /// An `eventfd`.
     #[cfg(target_os = "linux")]
     Native(OwnedFd),
-    /// A pipe with at most one byte for each call that found the thread asleep.
+    /// A pipe that holds at most one byte per wakeup of the sleeping thread.
     Portable(PipeReader, PipeWriter),
 }
 
 impl WakeEvent {
-    /// One that is not set.
-    ///
-    /// # Errors
-    /// When the system has no descriptor left.
+    /// Creates an event that is not set. Fails if no file descriptor is available.
     pub(super) fn open(portable: bool) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         if !portable {
@@ -105,17 +104,18 @@ impl WakeEvent {
         io::pipe().map(|(reader, writer)| Self::Portable(reader, writer))
     }
 
-    /// From now on it can be read.
+    /// Makes the descriptor readable.
     pub(super) fn set(&self) {
         match self {
             #[cfg(target_os = "linux")]
             Self::Native(event) => linux::set_event(event),
-            // It can't be full: a byte for each sleep, and each sleep begins by taking them.
+            // The pipe cannot fill up: at most one byte is written per sleep, and each sleep drains
+            // it.
             Self::Portable(_, writer) => drop((&*writer).write(&[1])),
         }
     }
 
-    /// Unsets it. Only when it can be read: else it may block.
+    /// Resets the event. May block unless the descriptor is readable.
     pub(super) fn clear(&self) {
         match self {
             #[cfg(target_os = "linux")]
@@ -135,7 +135,7 @@ impl AsFd for WakeEvent {
     }
 }
 
-/// How datagrams go in and out.
+/// The implementation used to send and receive datagrams.
 #[derive(Debug)]
 pub(super) enum Path {
     /// Many datagrams per system call.
@@ -146,7 +146,8 @@ pub(super) enum Path {
 }
 
 impl Path {
-    /// The best path there is, or the portable one. Sets the socket up for it.
+    /// Selects the best available backend, unless `portable` is set, and configures the socket for
+    /// it.
     pub(super) fn open(socket: &UdpSocket, portable: bool) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         if !portable {
@@ -156,13 +157,13 @@ impl Path {
         Ok(Self::Portable)
     }
 
-    /// Whether many datagrams go into one system call.
+    /// Returns `true` if one system call can transfer many datagrams.
     #[cfg(test)]
     pub(super) const fn is_batched(&self) -> bool {
         !matches!(self, Self::Portable)
     }
 
-    /// Whether the kernel may be asked to split one message into datagrams.
+    /// Returns `true` if generic segmentation offload is available.
     pub(super) fn splits(&self) -> bool {
         match self {
             #[cfg(target_os = "linux")]
@@ -171,7 +172,7 @@ impl Path {
         }
     }
 
-    /// Whether the kernel joins datagrams into one message.
+    /// Returns `true` if generic receive offload is available.
     #[cfg(test)]
     pub(super) fn joins(&self) -> bool {
         match self {
@@ -181,7 +182,7 @@ impl Path {
         }
     }
 
-    /// Fills the arena with what has arrived.
+    /// Receives pending datagrams into the arena.
     pub(super) fn recv(&self, socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
         match self {
             #[cfg(target_os = "linux")]
@@ -190,8 +191,8 @@ impl Path {
         }
     }
 
-    /// Sends the first messages, as many as fit one system call; returns how many were taken. An
-    /// error is about the first message.
+    /// Sends as many messages as fit in one system call and returns how many were accepted. An
+    /// error applies to the first message.
     pub(super) fn send<'a>(
         &self,
         socket: &UdpSocket,

@@ -10,7 +10,7 @@ use std::net::UdpSocket;
 use super::{Message, RecvOutcome};
 use crate::net::arena::RecvArena;
 
-/// Receives datagrams, one per buffer, until there is none left or the arena is full.
+/// Receives one datagram per buffer until the socket is empty or the arena is full.
 pub(super) fn recv(socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
     let mut calls = 0;
     let messages = arena.fill(|slots, metas| {
@@ -24,14 +24,14 @@ pub(super) fn recv(socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
                     meta.stride = len;
                     filled += 1;
                 }
-                // What is here is good; an error that lasts will come again.
+                // Return the datagrams received so far. A persistent error recurs on the next call.
                 Err(_) if filled > 0 => break,
                 Err(error) => return Err(error),
             }
         }
         Ok(filled)
     });
-    // The next call finds nothing left, and notes it.
+    // The next call detects an empty socket through `WouldBlock`.
     RecvOutcome { messages, calls, is_drained: false }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn send<'a>(
     let Some(message) = messages.next() else {
         return Ok(0);
     };
-    debug_assert!(message.segment.is_none(), "only a path that splits is given segments");
+    debug_assert!(message.segment.is_none(), "the portable backend does not support GSO");
     let socket = SockRef::from(socket);
     if let Some(via) = message.via {
         if message.to.ip().to_canonical().is_ipv6() {
@@ -71,35 +71,35 @@ mod options {
     use socket2::Socket;
     use std::net::UdpSocket;
 
-    /// Buffers are granted as they are asked for.
+    /// Granted buffer sizes are reported without added overhead.
     pub(in crate::net) const BUFFER_OVERHEAD_FACTOR: usize = 1;
 
-    /// There is no way around the limit.
+    /// Always fails, because the system limit cannot be bypassed.
     pub(in crate::net) fn force_recv_buffer(_: &Socket, _: usize) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// There is no way around the limit.
+    /// Always fails, because the system limit cannot be bypassed.
     pub(in crate::net) fn force_send_buffer(_: &Socket, _: usize) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Not told.
+    /// Returns `None`, because the drop count is unavailable.
     pub(in crate::net) fn kernel_drops(_: &UdpSocket) -> Option<u64> {
         None
     }
 
-    /// The default here.
+    /// Does nothing, because this is the default behavior on these platforms.
     pub(in crate::net) fn restrict_to_joined_groups(_: &Socket, _: bool) -> io::Result<()> {
         Ok(())
     }
 
-    /// Not told: joining will say.
+    /// Assumes multicast support. Joining a group fails if it is missing.
     pub(in crate::net) fn supports_multicast(_: &str) -> bool {
         true
     }
 
-    /// Has every datagram leave in one piece or not at all.
+    /// Disables IP fragmentation of outgoing datagrams.
     #[cfg(target_vendor = "apple")]
     pub(in crate::net) fn disable_fragmentation(socket: &Socket, v6: bool) -> io::Result<()> {
         use std::os::fd::AsRawFd;
@@ -118,14 +118,15 @@ mod options {
         if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// No common way to ask for it; datagrams are kept small elsewhere.
+    /// Does nothing, because there is no portable option. Higher layers keep datagrams small.
     #[cfg(not(target_vendor = "apple"))]
     pub(in crate::net) fn disable_fragmentation(_: &Socket, _: bool) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// Nanoseconds since this process first asked, for systems without a clock that all processes share.
+/// Returns the nanoseconds since the first call. A fallback for systems without a clock that all
+/// processes share.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn monotonic_nanos() -> u64 {
     static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
