@@ -26,9 +26,11 @@ use crate::http::types::{encryption_word, multicast_words};
 use crate::http::{Admin, BearerToken, Listeners, Namespaces, announce_replicas, router, serve};
 use crate::telemetry::logs;
 
-/// A watcher that reads takes far less to hear that the agent leaves.
+/// Time that watchers get to receive the final event at shutdown. A watcher that is reading needs
+/// far less.
 const LAST_WORDS: Duration = Duration::from_millis(100);
-/// Long enough for gateways that start with this agent to find their ways.
+/// Interval between scope checks, long enough for gateways that start with this agent to discover
+/// their routes.
 const SCOPES_CHECKED_EVERY: Duration = Duration::from_secs(60);
 
 /// Run a peer until SIGTERM or SIGINT.
@@ -59,8 +61,8 @@ pub(super) struct AgentArgs {
 
 pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     let config = load_with_flags(&args.settings)?;
-    // All files are read here, where a signal still ends the process at once: who knows how long a
-    // file system takes.
+    // Read all files before installing signal handlers. File I/O can block indefinitely, and until
+    // then a signal still terminates the process immediately.
     let (keys, link_keys, token) = read_secrets(&config)?;
     let _snapshot_dir_lock = snapshot_dir::claim(&config)?;
     let _log = logs::start(&config.log.value, config.log_format.value)
@@ -73,12 +75,12 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
         .build()
         .map_err(|error| Failure::new(AGENT, format!("cannot start the runtime: {error}")))?;
     let ended = runtime.block_on(live(config, keys, link_keys, token));
-    // A blocked name lookup must not hold up the end.
+    // A blocked DNS lookup must not delay the exit.
     runtime.shutdown_background();
     ended
 }
 
-/// What the configuration's secrets are, from wherever they come.
+/// Reads the mesh keys, link keys and bearer token from their files or variables.
 pub(super) fn read_secrets(
     config: &AgentConfig,
 ) -> Result<(Vec<Key>, LinkKeys, Option<BearerToken>), ConfigError> {
@@ -91,7 +93,7 @@ fn failed(message: String) -> Failure {
     Failure::new(AGENT, message)
 }
 
-/// The peer's life, from the first port to the last packet.
+/// Runs the peer and its admin API, from binding the ports to the end of shutdown.
 async fn live(
     config: AgentConfig,
     keys: Vec<Key>,
@@ -141,7 +143,8 @@ async fn live(
     }
 }
 
-/// Warns of scopes that name a region which no gateway knows: where that is a slip, the one that was meant hears nothing.
+/// Periodically warns about scopes that name a region unknown to every gateway. If the name is a
+/// typo, the intended region receives no writes.
 async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
     if config.scopes.value.is_empty() {
         return std::future::pending().await;
@@ -159,7 +162,7 @@ async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
     }
 }
 
-/// Connects this region with others, if it is to do that. Ends if it can't.
+/// Runs the gateway if links are configured. Returns only if it fails to start.
 async fn connect(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> GatewayError {
     if config.links.value.is_empty() {
         return std::future::pending().await;
@@ -174,7 +177,7 @@ async fn connect(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> Gatewa
     }
 }
 
-/// Takes the ports: the admin interface's, then the mesh's.
+/// Binds the admin API's listeners, then starts the mesh.
 async fn open(config: &AgentConfig, keys: Vec<Key>) -> Result<(Option<Listeners>, Mesh), Failure> {
     let listeners = match config.http.value {
         HttpListen::Off => None,
@@ -188,8 +191,8 @@ async fn open(config: &AgentConfig, keys: Vec<Key>) -> Result<(Option<Listeners>
     Ok((listeners, mesh))
 }
 
-/// What the mesh refuses because of a setting is a matter of configuration; the rest is the
-/// machine's.
+/// Maps a startup error to an exit code: `CONFIG` if a setting caused it, and `AGENT` for problems
+/// with the host.
 fn start_failure(error: &StartError) -> Failure {
     let code = match error {
         StartError::Name(_)
@@ -201,7 +204,7 @@ fn start_failure(error: &StartError) -> Failure {
     Failure::new(code, error.to_string())
 }
 
-/// One line that says who and where, and one for each door left open on purpose.
+/// Logs the peer's identity and addresses, and warns about each insecure setting in effect.
 fn announce(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
     let status = mesh.status();
     let http = listeners
@@ -234,7 +237,7 @@ fn announce(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
     }
 }
 
-/// Tells systemd once the peer is ready, and then stays out of the way.
+/// Notifies systemd once the peer is ready. Never returns.
 async fn tell_when_ready(mesh: &Mesh, held: &Namespaces) -> Infallible {
     if mesh.ready().await {
         held.whole().await;

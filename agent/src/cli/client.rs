@@ -22,13 +22,13 @@ use crate::http::{BODY_BYTES_MAX, BearerToken, HEAD_BYTES_MAX, KEEPALIVE_EVERY, 
 
 /// The longest DNS name with a port.
 const AUTHORITY_BYTES_MAX: usize = 253 + ":65535".len();
-/// Room in the request head for the bearer token and the standard headers.
+/// Space reserved in the request head for the bearer token and the standard headers.
 const STANDARD_HEADERS_BYTES: usize = 2 * 1024;
 
-/// An answer larger than this is not an agent's. A status with 1,000 streams has 200 KB.
+/// Size limit of a response, far above what an agent sends: a status with 1,000 streams is 200 KB.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// A watch stream that misses so many signs of life is dead.
+/// Number of missed keepalives after which a watch stream is considered dead.
 const KEEPALIVES_MISSED_MAX: u32 = 3;
 
 /// What every client takes.
@@ -96,7 +96,7 @@ pub(super) fn list(flag: &str, values: &[String]) -> Result<Vec<String>, Failure
         .map_err(|error| Failure::new(USAGE, format!("{flag}: {error}")))
 }
 
-/// What an agent that asks for a token says to who has none, or another.
+/// HTTP status for a missing or incorrect bearer token.
 const UNAUTHORIZED: u16 = 401;
 
 /// Parses `[http://]HOST[:PORT]`, `:PORT` or `PORT`. Without a host, the agent is on loopback.
@@ -131,7 +131,7 @@ fn check_size(part: &str, bytes: usize, bytes_max: usize) -> Result<(), Failure>
     Ok(())
 }
 
-/// An agent's answer: the status code, and JSON of our schema.
+/// A response from the agent: the HTTP status and the JSON body.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) status: u16,
@@ -139,13 +139,13 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// The document as one of our types.
+    /// Deserializes the body.
     pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_value(self.document.clone())
             .map_err(|error| Failure::new(AGENT, format!("invalid agent response: {error}")))
     }
 
-    /// Prints the document as it came, or as `table` makes it.
+    /// Prints the body as JSON, or as text rendered by `table`.
     pub(super) fn print<T: DeserializeOwned>(
         &self,
         format: Format,
@@ -159,7 +159,7 @@ impl Answer {
     }
 }
 
-/// A connection to one agent.
+/// An HTTP client for one agent.
 pub(super) struct Client {
     http: Agent,
     base: String,
@@ -167,13 +167,14 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// For questions with an answer within `timeout`.
+    /// Creates a client whose requests must complete within `timeout`.
     pub(super) fn new(args: &ClientArgs, timeout: Duration) -> Result<Self, Failure> {
         let config = config().timeout_global(Some(timeout)).build();
         Self::with(args, config)
     }
 
-    /// For a stream without an end: it has to begin within `timeout`, and to show signs of life.
+    /// Creates a client for unbounded streams. The response must start within `timeout`, and
+    /// keepalives must continue to arrive.
     pub(super) fn streaming(args: &ClientArgs, timeout: Duration) -> Result<Self, Failure> {
         let config = config()
             .timeout_connect(Some(timeout))
@@ -212,7 +213,7 @@ impl Client {
     }
 
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<Answer, Failure> {
-        let bytes = serde_json::to_vec(body).expect("invariant: our own types serialise");
+        let bytes = serde_json::to_vec(body).expect("invariant: request types serialise");
         check_size("body", bytes.len(), BODY_BYTES_MAX)?;
         let sent = self
             .authorised(self.http.post(self.url(path)?))
@@ -234,7 +235,7 @@ impl Client {
             return Ok(response.into_body());
         }
         accepted(self.answer(Ok(response))?)?;
-        unreachable!("a refusal is a failure")
+        unreachable!("`check_response` rejects every error status")
     }
 
     fn url(&self, target: &str) -> Result<String, Failure> {
@@ -272,7 +273,7 @@ impl Client {
     }
 }
 
-/// The token from the file, or from the environment.
+/// Reads the bearer token from the token file, or else from the environment.
 fn token(args: &ClientArgs) -> Result<Option<BearerToken>, String> {
     let file = args.token_file.as_ref().filter(|path| !path.as_os_str().is_empty());
     if let Some(path) = file {
@@ -291,10 +292,11 @@ fn token(args: &ClientArgs) -> Result<Option<BearerToken>, String> {
 }
 
 fn config() -> ureq::config::ConfigBuilder<ureq::typestate::AgentScope> {
-    // The agent is here or near: a proxy for the web has no part in it.
+    // The agent is on this host or a nearby one, so web proxy settings do not apply.
     Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0)
 }
 
+/// Rejects a response that has an error status or an unsupported schema version.
 fn accepted(answer: Answer) -> Result<Answer, Failure> {
     let Answer { status, document } = &answer;
     if !(200..300).contains(status) {
@@ -344,12 +346,12 @@ mod tests {
             accepted(Answer { status, document }).map(|_| ()).map_err(|f| (f.code, f.message))
         };
         assert_eq!(answer(200, "{\"schema\":1}"), Ok(()));
-        let (code, message) = answer(200, "{\"schema\":2}").expect_err("refused");
+        let (code, message) = answer(200, "{\"schema\":2}").expect_err("unsupported schema");
         assert_eq!(code, AGENT);
         assert!(message.contains("schema 2, but this client supports 1"), "{message}");
-        let (_, message) = answer(503, "{\"error\":\"queue full\"}").expect_err("refused");
+        let (_, message) = answer(503, "{\"error\":\"queue full\"}").expect_err("error status");
         assert_eq!(message, "the agent returned 503: queue full");
-        let (_, message) = answer(401, "{\"error\":\"no token\"}").expect_err("refused");
+        let (_, message) = answer(401, "{\"error\":\"no token\"}").expect_err("error status");
         assert_eq!(message, "the agent returned 401: no token; pass --token-file");
     }
 }

@@ -2,20 +2,21 @@
 
 use std::process::ExitCode;
 
-/// The question was answered with no.
+/// The command ran, but its result is negative, such as "not ready" or "not found".
 pub(super) const NO: u8 = 1;
-/// The command line can't be understood.
+/// The command line is invalid.
 pub(super) const USAGE: u8 = 2;
-/// No agent answers.
+/// The agent is unreachable.
 pub(super) const UNREACHABLE: u8 = 3;
-/// The agent answered with an error, could not start, or could not go on.
+/// The agent returned an error, failed to start, or failed while running.
 pub(super) const AGENT: u8 = 4;
-/// A setting can't be used (`EX_CONFIG` of sysexits).
+/// The configuration is invalid (`EX_CONFIG` in `sysexits.h`).
 pub(super) const CONFIG: u8 = 78;
-/// A signal ended the demo, or a second one an agent that was leaving (128 + SIGINT).
+/// A signal interrupted the demo, or a second signal interrupted the agent's shutdown (128 +
+/// SIGINT).
 pub(super) const INTERRUPTED: u8 = 130;
 
-/// The end of every long help text.
+/// The final section of every long help text.
 pub(super) const EXIT_CODES_HELP: &str = "\
 Exit codes:
   0    success
@@ -26,12 +27,12 @@ Exit codes:
   78   invalid configuration
   130  interrupted";
 
-/// An exit code from one of the constants here.
+/// Converts one of this module's constants to an [`ExitCode`].
 pub(super) fn code(code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Why the process ends without doing what it was asked: one line, and an exit code.
+/// A failed command: a one-line message and an exit code.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) code: u8,

@@ -9,7 +9,8 @@ pub(super) const OMIT_WILDCARD: &str = "a prefix needs no wildcard";
 /// The remedy for a `*` in a key, for commands that have `--pattern`.
 pub(super) const USE_PATTERN: &str = "use --pattern to match several keys";
 
-/// Returns a warning about the first of `values` that contains `*`. `what` names the argument.
+/// Returns a warning about the first of `values` that contains `*`. `argument` is its name in the
+/// message.
 ///
 /// `?` is not reported, because it is common in keys that are URLs.
 pub(super) fn wildcard(

@@ -20,13 +20,13 @@ use crate::http::types::{
 };
 use crate::http::{ACK_TIMEOUT_MAX, BODY_BYTES_MAX, INVALIDATE_KEYS_MAX};
 
-/// A byte of a key takes at most six in JSON (as `\u0000`).
+/// Worst-case JSON expansion of one byte of a key (`\u0000`).
 const JSON_BYTES_PER_BYTE_MAX: usize = 6;
 /// The agent waits at most 3 s for acknowledgements, so a much longer `--timeout` would mislead.
 const ACKED_TIMEOUT_MAX: Duration = Duration::from_secs(5);
-/// Quotes and comma.
+/// JSON overhead per key: two quotes and a comma.
 const JSON_BYTES_PER_KEY: usize = 3;
-/// The rest of the request: field names, the namespace, the reason and the lists of targets.
+/// Space reserved for the rest of the request: field names, namespace, reason and target lists.
 const JSON_BYTES_AROUND: usize = 64 * 1024;
 
 /// Invalidate cache entries on all peers.
@@ -40,7 +40,7 @@ const JSON_BYTES_AROUND: usize = 64 * 1024;
 /// --stdin reads UTF-8 or UTF-16 text with any line endings. It stops at a key with surrounding
 /// whitespace, a control character or invalid UTF-8, unless --trim or --verbatim says how to read it.
 #[derive(Debug, Args)]
-// So that who names none of them is told of all.
+// A required group makes the error for a missing selector list all of them.
 #[command(group = ArgGroup::new("what").args(["keys", "tag", "prefix", "pattern", "all", "stdin"]).required(true).multiple(true))]
 #[command(after_long_help = format!(
     "Examples:
@@ -67,7 +67,7 @@ pub(super) struct InvalidateArgs {
     #[arg(long, value_name = "TAG")]
     tag: Vec<String>,
     /// Invalidate keys with this prefix; repeatable
-    // An unset variable of a shell must not drop everything.
+    // Rejects the empty prefix, so that an unset shell variable cannot invalidate every key.
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Vec<String>,
     /// Invalidate keys matching a glob (* any bytes, ? one byte, \ escapes); repeatable
@@ -216,14 +216,14 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         }
         Format::Json => {
             let json = serde_json::to_string(&Report { answer, namespaces });
-            json.expect("invariant: our own types serialise") + "\n"
+            json.expect("invariant: our own types serialise") + "invariant: the report serialises"
         }
     };
     output::put_as(args.client.output, &text)?;
     Ok(if has_enough { ExitCode::SUCCESS } else { exit::code(NO) })
 }
 
-/// Adds to a failure how many invalidations were published before it.
+/// Appends the number of invalidations already published to a failure's message.
 fn after(published: usize, mut failure: Failure) -> Failure {
     if published > 0 {
         failure.message += &format!(" (after {published} were published)");
@@ -238,7 +238,7 @@ pub(super) fn ack_timeout_ms(timeout: Duration) -> u64 {
     u64::try_from(most.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
-/// Who has applied it, for people.
+/// Describes which peers have and have not acknowledged the invalidation.
 fn who(acks: &AcksAnswer) -> String {
     let by =
         acks.by.iter().map(|ack| format!("{} after {:.1} ms", ack.peer, ack.after_us as f64 / 1e3));

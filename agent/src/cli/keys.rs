@@ -16,9 +16,9 @@ use super::output;
 use crate::config::{Secret, parse_keys, read_secret, secret_file_name};
 use crate::http::types::{AddKeyRequest, KeyIdRequest, KeysDocument};
 
-/// The agent itself waits two seconds for the other peers to say which keys they have.
+/// Time that the agent waits for other peers to report which keys they have.
 const PEERS_ANSWER: Duration = Duration::from_secs(2);
-/// Standard input is read up to here: a few keys with remarks.
+/// Size limit of stdin, which fits several keys with comments.
 const INPUT_BYTES_MAX: u64 = 64 * 1024;
 
 /// Generate and rotate encryption keys.
@@ -82,7 +82,7 @@ enum KeysCommand {
     },
 }
 
-/// The end of a subcommand's long help.
+/// Returns the trailing section of a subcommand's long help.
 fn example(command: &str) -> String {
     format!("Examples:\n  {command}\n\n{EXIT_CODES_HELP}")
 }

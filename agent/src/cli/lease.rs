@@ -43,7 +43,7 @@ pub(super) struct LeaseArgs {
 }
 
 pub(super) fn run(args: &LeaseArgs) -> Result<ExitCode, Failure> {
-    // A lifetime of 0 would end it.
+    // A lifetime of 0 revokes the lease, so a grant lasts at least 1 ms.
     let lifetime = args.lifetime.map_or(0, |lifetime| lifetime.as_millis().max(1));
     let request = LeaseRequest {
         namespace: args.namespace.name().to_owned(),

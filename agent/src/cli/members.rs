@@ -60,7 +60,8 @@ fn table(document: &Members) -> String {
     table.render()
 }
 
-/// Three digits behind the point; nothing before the first measurement.
+/// Formats microseconds as milliseconds with three decimals. Zero means not measured yet, and gives
+/// an empty string.
 fn milliseconds(us: u64) -> String {
     if us == 0 { String::new() } else { format!("{}.{:03}", us / 1000, us % 1000) }
 }

@@ -119,18 +119,19 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Help and version are answers, on stdout and with 0; a mistake is one line, as all failures are.
+/// Handles a clap error. Help and version go to stdout with exit code 0. A usage error is reported
+/// on one line, like any other failure.
 fn refuse(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if error.use_stderr() && error.kind() != DisplayHelpOnMissingArgumentOrSubcommand {
         return Failure::new(exit::USAGE, one_line(&error.render().to_string())).report();
     }
-    // A closed pipe is no failure.
+    // A closed pipe is not an error.
     drop(error.print());
     exit::code(u8::try_from(error.exit_code()).unwrap_or(exit::USAGE))
 }
 
-/// What clap says in paragraphs, without the usage that `--help` shows too.
+/// Condenses clap's multi-line message to one line, dropping the usage that `--help` also shows.
 fn one_line(text: &str) -> String {
     let mut line = String::new();
     let rest = |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more info");

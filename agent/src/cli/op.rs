@@ -13,7 +13,7 @@ use super::table::{Align, Table};
 use crate::config::duration::parse_timeout;
 use crate::http::types::{OperationAnswer, OperationRequest, WaitRequest};
 
-/// How long an agent may take to answer, beside the time that it waits for other regions.
+/// Default time for the agent to respond, excluding the time it waits for other regions.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -83,7 +83,7 @@ impl WaitArgs {
         }))
     }
 
-    /// One that waits for longer than the agent does.
+    /// Returns a client whose timeout exceeds the time the agent waits for other regions.
     pub(super) fn client(&self, args: &ClientArgs) -> Result<Client, Failure> {
         let waits = self.wait.map_or(Duration::ZERO, |_| self.timeout.unwrap_or(WAIT_TIMEOUT));
         Client::new(args, self.timeout().saturating_add(waits))

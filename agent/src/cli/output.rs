@@ -19,13 +19,13 @@ pub(super) enum Format {
     Json,
 }
 
-/// Writes all of `text`, then succeeds.
+/// Prints `text` and returns a successful exit code.
 pub(super) fn write(text: &str) -> Result<ExitCode, Failure> {
     put(text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether anyone still reads.
+/// Whether stdout still has a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reader {
     There,

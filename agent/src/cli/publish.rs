@@ -45,7 +45,7 @@ pub(super) fn run(args: &PublishArgs) -> Result<ExitCode, Failure> {
         request.message = Some(message.clone());
     } else {
         let mut message = Vec::new();
-        // One more than there can be, so that one too many is seen.
+        // Read one byte past the limit to detect oversized input.
         let read = std::io::stdin().lock().take(KEY_BYTES_MAX as u64 + 1).read_to_end(&mut message);
         read.map_err(|error| Failure::new(USAGE, format!("cannot read stdin: {error}")))?;
         request.message_hex = Some(hex::encode(&message));

@@ -5,7 +5,7 @@ use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
 
-/// SIGTERM and SIGINT end the peer; SIGHUP changes nothing, and doesn't end it either.
+/// Signal handlers of the agent. SIGTERM and SIGINT stop the peer; SIGHUP is logged and ignored.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -13,7 +13,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// From here on these signals no longer have their default effect.
+    /// Installs the handlers, which replace the signals' default actions.
     pub(super) fn listen() -> io::Result<Self> {
         // A write beyond the file size limit then fails, instead of killing the process along with
         // its unsaved values. Tokio never uninstalls a handler.
@@ -25,7 +25,7 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal that asks the peer to end; gives its name.
+    /// Waits for SIGTERM or SIGINT and returns the signal's name.
     pub(super) async fn wait_for_end(&mut self) -> &'static str {
         loop {
             tokio::select! {

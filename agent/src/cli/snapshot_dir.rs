@@ -23,7 +23,8 @@ pub(super) fn claim(config: &AgentConfig) -> Result<Option<File>, Failure> {
     if config.replicated.value.is_empty() {
         return Ok(None);
     }
-    // Any other error means that the file system has no locks, which is no reason not to start.
+    // Any other error means that the file system does not support locks, which must not prevent
+    // startup.
     if flock(&directory, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
         let problem = "is in use by another agent; give each agent its own directory";
         return Err(Failure::new(AGENT, format!("{origin}: {shown} {problem}")));

@@ -11,7 +11,8 @@ use super::output::printable;
 use super::table::{Align, Table};
 use crate::http::types::{Link, SnapshotStatus, StatusDocument, Stream};
 
-/// A horizon older than this says whom it waits for: in a healthy mesh it is younger.
+/// Horizon age from which the status names the peer that delays it. A healthy mesh stays below
+/// this.
 const HORIZON_LATE_MS: u64 = 5_000;
 
 /// Show an agent's health, replication progress and warnings.
@@ -55,7 +56,7 @@ fn screen(status: &StatusDocument) -> String {
     out
 }
 
-/// What a peer that is not ready lacks.
+/// Lists the unmet readiness conditions, with their reasons.
 pub(super) fn closed_gates(status: &StatusDocument) -> String {
     let closed = status.gates.iter().filter(|gate| !gate.open);
     let reasons = closed
@@ -120,7 +121,7 @@ fn snapshot_state(snapshot: &SnapshotStatus) -> String {
     format!("{}: {state}", snapshot.namespace)
 }
 
-/// How fresh, among whom, and who is waited for if that is long.
+/// Describes the horizon: its age, the peers it covers and, if it is late, the peer that delays it.
 fn horizon(status: &StatusDocument) -> String {
     let horizon = &status.horizon;
     let age = horizon.age_ms.map_or_else(
@@ -135,7 +136,7 @@ fn horizon(status: &StatusDocument) -> String {
     format!("{age} ({policy}{among}{held})")
 }
 
-/// How this gateway is connected with another region, and who imports.
+/// Describes a link to another region: its connections, its lag, and whether this gateway imports.
 fn link_words(link: &Link) -> String {
     let Link { region, connections, imports, age_ms, carries_others, paused, trouble } = link;
     let behind = age_ms.map(|age| format!(", {}.{:03} s behind", age / 1_000, age % 1_000));
@@ -193,7 +194,7 @@ fn streams(status: &StatusDocument) -> Table<8> {
 }
 
 fn state_of(stream: &Stream) -> String {
-    // An older agent says only whether it is alive.
+    // Older agents report only whether the peer is alive.
     let known = matches!(stream.state.as_str(), "down" | "left" | "restarted");
     let state = if known { stream.state.as_str() } else { "gone" };
     let state = if stream.alive { "alive" } else { state };

@@ -2,14 +2,14 @@
 
 use super::output::printable;
 
-/// On which side a column's cells are even.
+/// Horizontal alignment of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Align {
     Left,
     Right,
 }
 
-/// A table with a line of titles. Cells are made safe for the terminal.
+/// A table with a header row. Control characters in cells are escaped.
 pub(super) struct Table<const N: usize> {
     columns: [(&'static str, Align); N],
     rows: Vec<[String; N]>,

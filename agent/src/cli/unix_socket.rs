@@ -14,7 +14,8 @@ use ureq::{Error, Timeout};
 
 use crate::http::socket_name;
 
-/// Tries the sockets beside the addresses; where there is none, the next connector tries TCP.
+/// Connects to the Unix socket that corresponds to one of the resolved addresses. If there is none,
+/// the next connector in the chain uses TCP.
 #[derive(Debug)]
 pub(super) struct LocalConnector;
 
@@ -34,7 +35,7 @@ impl Connector for LocalConnector {
                     found = Some(stream);
                     break;
                 }
-                // It is there, and has not taken anybody in for so long.
+                // The socket exists, but did not accept the connection before the timeout.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     return Err(Error::Timeout(details.timeout.reason));
                 }
@@ -47,8 +48,10 @@ impl Connector for LocalConnector {
     }
 }
 
-/// Connects to a socket of the abstract namespace. One whose queue is full keeps callers waiting, for
-/// as long as they let it: for ever, where its process is stopped.
+/// Connects to a socket in the abstract namespace.
+///
+/// If the listener's backlog is full, `connect` blocks until the write timeout. Without one, it
+/// would block forever on a stopped process.
 fn connect(name: &str, patience: Option<Duration>) -> io::Result<UnixStream> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_write_timeout(patience)?;
@@ -56,15 +59,17 @@ fn connect(name: &str, patience: Option<Duration>) -> io::Result<UnixStream> {
     Ok(OwnedFd::from(socket).into())
 }
 
-/// Whether the socket's user is one who also listens at the TCP port. Its name is free for anybody where
-/// an agent listens at all addresses, and who takes it would be told keys.
+/// Returns whether the user at the other end of `stream` also listens on the TCP `port`.
+///
+/// When an agent listens on all addresses, any user can bind this socket name, and would then
+/// receive the keys that clients send.
 fn belongs_to_listener(stream: &UnixStream, port: u16) -> bool {
     let Ok(peer) = rustix::net::sockopt::socket_peercred(stream) else { return false };
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
     tables.iter().flatten().any(|table| listeners(table, port).any(|uid| uid == peer.uid.as_raw()))
 }
 
-/// The users who listen at a port, by one of the kernel's tables of sockets.
+/// Returns the UIDs that listen on `port`, given the contents of `/proc/net/tcp` or `tcp6`.
 fn listeners(table: &str, port: u16) -> impl Iterator<Item = u32> {
     const LISTENS: &str = "0A";
     let port = format!(":{port:04X}");
@@ -83,7 +88,7 @@ pub(super) struct LocalTransport {
     buffers: LazyBuffers,
 }
 
-/// `None` waits for ever; a time that is up is an error.
+/// Returns the remaining time, `None` for no timeout, or an error if the timeout has expired.
 fn left(timeout: NextTimeout) -> Result<Option<Duration>, Error> {
     if timeout.after.is_not_happening() {
         return Ok(None);
@@ -129,7 +134,7 @@ impl Transport for LocalTransport {
     }
 
     fn is_open(&mut self) -> bool {
-        // Between two questions nothing may come: bytes, or the end, mean that it is of no use.
+        // An idle connection must have nothing to read. Pending bytes or EOF make it unusable.
         let silent = self.stream.set_nonblocking(true).is_ok()
             && matches!(self.stream.read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
         silent && self.stream.set_nonblocking(false).is_ok()

@@ -109,7 +109,7 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
     match &args.value {
         Some(text) => value.extend_from_slice(text.as_bytes()),
         None => {
-            // One more than there can be, so that one too many is seen.
+            // Read one byte past the limit to detect oversized input.
             let read =
                 std::io::stdin().lock().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
             read.map_err(|error| Failure::new(USAGE, format!("cannot read stdin: {error}")))?;

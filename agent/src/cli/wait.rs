@@ -12,10 +12,10 @@ use super::output::printable;
 use super::status::closed_gates;
 use crate::http::types::StatusDocument;
 
-/// Between two looks at the agent. It is asked again and again, since it need not have started yet.
+/// Polling interval. The command polls because the agent may not have started yet.
 const POLL: Duration = Duration::from_millis(50);
 
-/// One question's share of the time: an agent that is stopped must not eat all of it.
+/// Timeout of a single request, so that a stopped agent cannot use up the whole deadline.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Wait until an agent is ready, has converged, or sees enough peers.
@@ -68,7 +68,8 @@ pub(super) fn run(args: &WaitArgs) -> Result<ExitCode, Failure> {
                     known = Some(Failure::new(NO, printable(&format!("timeout: {lacking}"))));
                 }
             },
-            // That the last question was cut short is no news.
+            // The overall deadline cut this request short. Keep the earlier, more informative
+            // failure.
             Err(_) if known.is_some() && asked.elapsed() >= patience && patience < ASK_TIMEOUT => {}
             Err(failure) => known = Some(failure),
         }
@@ -81,7 +82,7 @@ pub(super) fn run(args: &WaitArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-/// The first condition that doesn't hold, in words, and what may be the reason.
+/// Describes the first unmet condition and its possible causes, or returns `None` if all are met.
 fn lacking(args: &WaitArgs, status: &StatusDocument) -> Option<String> {
     let missing: u64 = status.streams.iter().map(|stream| stream.missing).sum();
     let wants_ready = args.ready || (args.members.is_none() && !args.converged);

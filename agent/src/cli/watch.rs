@@ -72,7 +72,8 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
         .param("pattern", args.pattern.as_deref())
         .param("topic", args.topic.as_deref());
     let client = Client::streaming(&args.client, args.timeout.timeout)?;
-    // As a browser does: an address has no room for the cursor of a large mesh.
+    // Send the cursor in a header, as browsers do. The cursor of a large mesh does not fit in a
+    // URL.
     let headers: Vec<_> =
         args.after.iter().map(|cursor| ("last-event-id", cursor.to_string())).collect();
     let body = client.stream(target.as_str(), &headers)?;
@@ -104,7 +105,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
                     format!("the stream has schema {schema}, but this client supports {SCHEMA}");
                 return Err(Failure::new(AGENT, message));
             }
-            // The agent has subscribed before it says hello.
+            // The agent subscribes before it sends `Hello`.
             WatchLine::Hello { peer, .. } => {
                 output::diagnostic(&format!("watching {}", printable(&peer)));
                 args.warnings().for_each(|warning| output::warn(&warning));
@@ -133,7 +134,7 @@ impl WatchArgs {
         [hashes, key, prefix].into_iter().flatten()
     }
 
-    /// The stream has ended too early.
+    /// Returns the failure for a stream that ended prematurely.
     fn gone(&self, applied: u64, why: &str) -> Failure {
         let seen = match self.count {
             Some(count) => format!(" after {applied} of {count} records"),
@@ -143,12 +144,12 @@ impl WatchArgs {
     }
 }
 
-/// Whether it is what gateways tell one another.
+/// Returns whether the line is an internal record exchanged between gateways.
 fn is_internal(line: &WatchLine) -> bool {
     matches!(line, WatchLine::Applied(record) if record.namespace.starts_with("weft."))
 }
 
-/// A line for people, or nothing where there is nothing to say.
+/// Renders a line as human-readable text. Returns `None` for lines that are not displayed.
 fn sentence(line: &WatchLine) -> Option<String> {
     let text = match line {
         WatchLine::Applied(record) => {

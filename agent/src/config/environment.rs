@@ -1,6 +1,7 @@
 //! Reads `WEFT_*` environment variables into a [`Layer`].
 //!
-//! An unknown variable causes a warning and not an error, because other programs can use the prefix.
+//! An unknown variable causes a warning and not an error, because other programs can use the
+//! prefix.
 
 use weft::text::{excerpt, list, trim};
 
@@ -13,7 +14,8 @@ const PREFIX: &str = "WEFT_";
 /// Variables that the command line reads, in addition to the settings.
 const COMMAND_VARIABLES: [&str; 4] = ["WEFT_AGENT", "WEFT_CONFIG", "WEFT_OUTPUT", "WEFT_TIMEOUT"];
 
-/// Reads the settings among `variables`. An empty variable counts as unset, as templates leave them.
+/// Reads the settings among `variables`. An empty variable counts as unset, because deployment
+/// templates often leave variables empty.
 pub(super) fn read(
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Layer, ConfigError> {

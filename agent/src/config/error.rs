@@ -4,10 +4,10 @@ use weft::text::excerpt;
 
 use super::schema::{Setting, SettingSource};
 
-/// The characters kept at each end of a long message: enough for the place and the remedy.
+/// Number of characters kept at each end of a long message, enough for the origin and the remedy.
 const END_CHARS_MAX: usize = 300;
 
-/// The configuration can't be used; the process exits with 78.
+/// An invalid configuration. The process exits with code 78.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConfigError {
     #[error("{}: cannot read the configuration: {reason}", one_line(.path))]

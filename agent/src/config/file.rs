@@ -15,7 +15,7 @@ use super::path::expand_home;
 use super::schema::{Setting, SettingSource, Shape};
 use super::{settings, suggest};
 
-/// A configuration is a page, not a database; anything larger is the wrong file.
+/// Size limit of a configuration file. Real ones are far smaller, so a larger file is a mistake.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Reads and parses the file at `path`.
@@ -36,7 +36,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
         reason: error.message().replace('\n', ", "),
     })?;
     let mut entries: Vec<_> = table.get_ref().iter().collect();
-    // The table is sorted by key; people read from the top, so the first mistake comes first.
+    // The table is sorted by key. Restore file order, so that the topmost error is reported.
     entries.sort_by_key(|(key, _)| key.span().start);
     let mut layer = Layer::default();
     for (key, value) in entries {
@@ -71,6 +71,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
     Ok(layer)
 }
 
+/// Converts a TOML value, checking that its type matches the shape of `setting`.
 fn shaped(
     setting: Setting,
     value: &Spanned<DeValue<'_>>,
@@ -108,7 +109,7 @@ fn described(value: &DeValue<'_>) -> String {
     format!("{article} {kind}")
 }
 
-/// The line, from 1, of the byte at `offset`.
+/// Returns the 1-based line number of the byte at `offset`.
 fn line_of(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }

@@ -7,7 +7,7 @@ use weft::text::list;
 use super::error::ConfigError;
 use super::schema::{Setting, SettingSource, Sourced};
 
-/// A value before its meaning is checked; its shape is already the setting's.
+/// An unparsed value. Its variant already matches the shape of the setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Raw {
     Text(String),
@@ -28,7 +28,7 @@ impl Layer {
         self.values.insert(setting, Sourced { value, origin });
     }
 
-    /// Adds a flag that takes one value, when it was given.
+    /// Adds a single-valued flag, if it was given.
     pub(crate) fn flag_text(&mut self, setting: Setting, value: Option<&String>) {
         if let Some(value) = value {
             self.set(setting, Raw::Text(value.clone()), SettingSource::Flag(setting));
@@ -69,7 +69,7 @@ impl Layer {
         Ok(())
     }
 
-    /// Adds an on/off flag, when it was given.
+    /// Adds a boolean flag, if it was given.
     pub(crate) fn flag_switch(&mut self, setting: Setting, value: Option<bool>) {
         if let Some(value) = value {
             self.set(setting, Raw::Switch(value), SettingSource::Flag(setting));

@@ -1,8 +1,9 @@
 //! Layered agent configuration.
 //!
-//! [`load_with_flags`] merges flags, `WEFT_*` environment variables, a TOML file and the defaults, in that
-//! order of precedence, into an [`AgentConfig`] that records the origin of each value. Validation
-//! runs after the merge, so a mistake gives the same message and exit code from any source.
+//! [`load_with_flags`] merges flags, `WEFT_*` environment variables, a TOML file and the defaults,
+//! in that order of precedence, into an [`AgentConfig`] that records the origin of each value.
+//! Validation runs after the merge, so a mistake gives the same message and exit code from any
+//! source.
 //!
 //! This module reads only the configuration file, the files it names, and the environment. It opens
 //! no sockets and resolves no names, so host-specific problems (a port in use, an unknown
@@ -39,7 +40,7 @@ pub(crate) use self::secret::{
 pub(crate) use self::settings::{AgentConfig, SettingArgs, print};
 pub(crate) use self::value::HttpListen;
 
-/// Names the configuration file when no flag does.
+/// Environment variable that names the configuration file if `--config` is absent.
 const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
 
 /// Loads the configuration from `flags`, the process environment and the file that either names.
@@ -54,8 +55,8 @@ pub(crate) fn load_file(file: &Path) -> Result<AgentConfig, ConfigError> {
     load(&Layer::default(), [], Some(file))
 }
 
-/// The environment as text. A variable that isn't UTF-8 keeps its place, so that one of ours is
-/// refused for its value and not overlooked.
+/// Returns the environment variables as strings. Invalid UTF-8 is converted lossily, so that a
+/// malformed `WEFT_*` value is rejected instead of skipped.
 pub(crate) fn process_environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().map(|(name, value)| {
         (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
@@ -68,14 +69,13 @@ pub(crate) fn check_text(bytes: &[u8]) {
     let layer = file::parse("weft.toml", &text);
     let refused = layer.and_then(|layer| resolve(&[&layer])).err();
     let said = refused.map_or_else(String::new, |error| error.to_string());
-    assert!(!said.contains('\n'), "one line: {said}");
+    assert!(!said.contains('\n'), "error message must be a single line: {said}");
     let _ = parse_keys(&text);
 }
 
-/// Reads the file (when there is one), lays environment and flags over it and checks the result.
+/// Merges the flags, the environment and the optional file, and validates the result.
 ///
-/// # Errors
-/// The first thing found wrong, as one line that names the place.
+/// Returns the first error, as a single line that names the offending flag, variable or file line.
 fn load(
     flags: &Layer,
     environment: impl IntoIterator<Item = (String, String)>,

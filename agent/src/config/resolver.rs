@@ -56,6 +56,7 @@ impl<'a> Resolver<'a> {
         Ok(seed.to_string())
     }
 
+    /// Parses a text setting, or the text `default` if it is unset.
     pub(super) fn text<T>(
         &self,
         setting: Setting,
@@ -72,6 +73,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Parses a text setting, or returns the value `default` if it is unset.
     pub(super) fn text_or<T>(
         &self,
         setting: Setting,
@@ -84,6 +86,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Parses each item of a list setting, which is empty by default.
     pub(super) fn list(
         &self,
         setting: Setting,
@@ -99,7 +102,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// A secret from the environment, or the file that holds it; not both.
+    /// Resolves a secret that is set either in the environment (`inline`) or as a path (`file`).
+    /// Setting both is an error.
     pub(super) fn secret(
         &self,
         text: Setting,
@@ -136,6 +140,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Returns a boolean setting, which is false by default.
     pub(super) fn switch(&self, setting: Setting) -> Sourced<bool> {
         match self.find(setting) {
             Some(Sourced { value: Raw::Switch(value), origin }) => {

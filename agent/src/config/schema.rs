@@ -61,10 +61,10 @@ fn variable_name(key: &str) -> String {
     format!("WEFT_{}", key.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// Who set a value: `weft config print --origin` shows it.
+/// The source of a value, as shown by `weft config print --origin`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SettingSource {
-    /// Nobody: the program's own choice.
+    /// The built-in default.
     Default,
     /// A line of a file, numbered from 1.
     File { path: String, line: usize },
@@ -85,7 +85,7 @@ impl fmt::Display for SettingSource {
     }
 }
 
-/// A checked value and who set it.
+/// A value and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sourced<T> {
     pub(crate) value: T,

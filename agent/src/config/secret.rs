@@ -18,10 +18,10 @@ use super::error::ConfigError;
 use super::path::expand_home;
 use super::schema::Sourced;
 
-/// A few keys with remarks; anything larger is the wrong file.
+/// Size limit of a secret file. It fits several keys with comments; a larger file is a mistake.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// A text that no `Debug` shows, wiped when dropped.
+/// A string that is redacted in `Debug` output and zeroized on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret(Zeroizing<String>);
 
@@ -50,18 +50,18 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Where a secret comes from.
+/// The source of a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SecretConfig {
     None,
-    /// From the environment.
+    /// The value of an environment variable.
     Given(Secret),
-    /// A file, read at start.
+    /// A file that is read at startup.
     File(PathBuf),
 }
 
 impl Sourced<SecretConfig> {
-    /// What `parse` makes of the secret; `None` where there is none.
+    /// Reads the secret and parses it with `parse`. Returns `None` if it is not configured.
     pub(crate) fn read<T>(
         &self,
         parse: impl FnOnce(&str) -> Result<T, String>,
@@ -83,11 +83,12 @@ impl Sourced<SecretConfig> {
     }
 }
 
-/// The keys that the configuration names, the one that closes packets first; none in the clear.
+/// Reads the mesh keys. The first one encrypts outgoing packets. Returns an empty list if
+/// encryption is not configured.
 pub(crate) fn read_keys(secret: &Sourced<SecretConfig>) -> Result<Vec<Key>, ConfigError> {
     let ring = |text: &str| {
         let keys = parse_keys(text)?;
-        // A key twice, or too many.
+        // Rejects duplicate keys and too many keys.
         Keyring::new(keys.clone()).map_err(|error| error.to_string())?;
         Ok(keys)
     };
@@ -109,10 +110,10 @@ fn parse_key(line: usize, text: &str) -> Result<Key, String> {
         .map_err(|error| format!("line {line}: {error}; generate a key with `weft keys new`"))
 }
 
-/// Keys of links with other regions.
+/// Encryption keys for links to other regions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LinkKeys {
-    /// Of all links that have none of their own.
+    /// The key for links that have no entry in `by_region`.
     usual: Option<Key>,
     by_region: BTreeMap<String, Key>,
 }
@@ -146,7 +147,8 @@ impl LinkKeys {
     }
 }
 
-/// The keys of links, the mesh's own one where the configuration names none. Each link has one.
+/// Reads the link keys, and checks that every link has one. Falls back to the mesh key if no link
+/// keys are configured.
 pub(crate) fn read_link_keys(
     secret: &Sourced<SecretConfig>,
     links: &[String],
@@ -162,7 +164,8 @@ pub(crate) fn read_link_keys(
     Ok(keys)
 }
 
-/// Detects an entry such as `US KEY` or `us: KEY`, which leaves the link to `us` on the default key.
+/// Detects an entry such as `US KEY` or `us: KEY`, which leaves the link to `us` on the default
+/// key.
 pub(super) fn link_key_warning(secret: &Sourced<SecretConfig>, links: &[String]) -> Option<String> {
     let keys = secret.read(LinkKeys::parse).ok()??;
     let plain = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_lowercase();
@@ -226,7 +229,7 @@ mod tests {
         let of = |region| keys.of(region).cloned();
         assert_eq!((of("ap"), of("us")), (a.parse().ok(), b.parse().ok()));
         assert_eq!(LinkKeys::parse(&format!("us {a}")).expect("one key").of("ap"), None);
-        let twice = LinkKeys::parse(&format!("us {a}\nus {b}")).expect_err("which?");
+        let twice = LinkKeys::parse(&format!("us {a}\nus {b}")).expect_err("duplicate entry");
         assert!(twice.starts_with("line 2: ") && !twice.contains("02"), "{twice}");
     }
 
@@ -241,11 +244,12 @@ mod tests {
     #[test]
     fn files_that_others_may_touch_are_refused() {
         use std::os::unix::fs::PermissionsExt as _;
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("key");
-        std::fs::write(&path, "secret").expect("written");
+        std::fs::write(&path, "secret").expect("write file");
         for (mode, fine) in [(0o600, true), (0o440, true), (0o644, false), (0o660, false)] {
-            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("set");
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode))
+                .expect("set permissions");
             assert_eq!(read_secret(&path).is_ok(), fine, "mode {mode:o}");
         }
         assert!(read_secret(dir.path()).is_err() && read_secret(&dir.path().join("no")).is_err());

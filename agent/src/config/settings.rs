@@ -115,10 +115,10 @@ const SETTINGS: &[(Setting, Printer)] = &[
     }),
 ];
 
-/// Where peers talk: this machine only, until someone decides otherwise.
+/// Default mesh address. It is loopback, so that exposing a peer requires explicit configuration.
 const BIND_DEFAULT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), DEFAULT_PORT);
-/// Where the admin interface listens.
+/// Default address of the admin API.
 const HTTP_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7980);
 const CLUSTER_DEFAULT: &str = "weft";
 const LOG_DEFAULT: &str = "info";
@@ -327,7 +327,7 @@ impl SettingArgs {
     }
 }
 
-/// Everything `weft agent` needs to know; each value says who set it.
+/// The configuration of `weft agent`, with the source of each value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AgentConfig {
     pub(crate) cluster: Sourced<ClusterName>,
@@ -335,27 +335,28 @@ pub(crate) struct AgentConfig {
     pub(crate) name: Sourced<Option<PeerName>>,
     pub(crate) region: Sourced<Label>,
     pub(crate) zone: Sourced<Label>,
-    /// Each region is a mesh of its own.
+    /// Whether each region runs a separate mesh.
     pub(crate) separate_regions: Sourced<bool>,
     pub(crate) bind: Sourced<SocketAddr>,
-    /// `None`: worked out at start.
+    /// `None` detects the address at startup.
     pub(crate) advertise: Sourced<Option<SocketAddr>>,
     pub(crate) seeds: Sourced<Vec<String>>,
     pub(crate) min_members: Sourced<usize>,
     pub(crate) multicast: Sourced<MulticastConfig>,
-    /// Empty: every interface that can multicast.
+    /// An empty list selects every multicast-capable interface.
     pub(crate) multicast_interfaces: Sourced<Vec<String>>,
     pub(crate) keys: Sourced<SecretConfig>,
     pub(crate) insecure: Sourced<bool>,
     pub(crate) horizon: Sourced<HorizonPolicy>,
     pub(crate) replicated: Sourced<Vec<String>>,
     pub(crate) replicated_dir: Sourced<Option<PathBuf>>,
-    /// Bytes per namespace.
+    /// Size limit of each replicated namespace, in bytes.
     pub(crate) replicated_limit: Sourced<u64>,
-    /// Where gateways of other regions connect.
+    /// Address on which to accept connections from other regions' gateways.
     pub(crate) gateway: Sourced<Option<SocketAddr>>,
-    /// Other regions, each with or without the address of a gateway: `us=gw.us.example:7990`.
+    /// Linked regions, each with an optional gateway address, as in `us=gw.us.example:7990`.
     pub(crate) links: Sourced<Vec<String>>,
+    /// Namespaces to forward between regions.
     pub(crate) carries: Sourced<Vec<String>>,
     pub(crate) scopes: Sourced<Vec<String>>,
     pub(crate) source_lag: Sourced<Duration>,
@@ -471,13 +472,19 @@ impl AgentConfig {
         gateway
     }
 
-    /// To which regions changes go.
+    /// Returns the parsed rules that limit which regions receive a write.
     pub(crate) fn scopes(&self) -> impl Iterator<Item = Scope> {
-        self.scopes.value.iter().map(|text| text.parse().expect("invariant: it was checked"))
+        self.scopes
+            .value
+            .iter()
+            .map(|text| text.parse().expect("invariant: scopes are validated on load"))
     }
 
-    /// The given name, or one that is the same after a restart, since the others know this peer's
-    /// past by it. With a port chosen by the system nothing stays the same: the mesh makes a name up.
+    /// Returns the configured peer name, or one derived from the hostname and port.
+    ///
+    /// The name should be stable across restarts, because other peers track this peer's history by
+    /// it. An ephemeral port allows no stable name, so this returns `None` and the mesh generates
+    /// one.
     fn peer_name(&self) -> Option<String> {
         if let Some(name) = &self.name.value {
             return Some(name.to_string());
@@ -489,7 +496,7 @@ impl AgentConfig {
             DEFAULT_PORT => host.to_owned(),
             port => format!("{host}-{port}"),
         };
-        // An odd host name is no reason not to start.
+        // A hostname that is not a valid peer name must not prevent startup.
         PeerName::new(&name).ok().map(|name| name.to_string())
     }
 }

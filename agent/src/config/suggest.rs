@@ -2,13 +2,13 @@
 
 use super::settings;
 
-/// Further apart than this, a suggestion would be a guess and not a help.
+/// Maximum edit distance of a suggestion. A more distant name is unlikely to be the intended one.
 const EDITS_MAX: usize = 3;
 
-/// The sentence that follows "unknown key": a suggestion, or all keys when none is close. Secrets,
-/// which a file may not hold, are neither.
+/// Returns the hint that follows "unknown key": the closest key, or all keys if none is close.
+/// Secrets are excluded, because a file may not contain them.
 pub(super) fn hint(key: &str) -> String {
-    // Underscores are the commonest slip; they don't count as an edit.
+    // Underscores instead of dashes are the most common typo, and do not count as edits.
     let typed = key.to_ascii_lowercase().replace('_', "-");
     let known = || settings::all().filter(|setting| !setting.is_secret);
     let names = known().flat_map(|setting| [Some(setting.key), setting.alias]).flatten();
@@ -23,7 +23,7 @@ pub(super) fn hint(key: &str) -> String {
 
 /// Returns the name that is closest to `typed`, if any is close enough to be a likely typo.
 pub(super) fn closest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    // Comparing lengths first keeps a huge input from costing time.
+    // Comparing lengths first avoids computing the distance for a huge input.
     let similar = names.filter(|name| name.len().abs_diff(typed.len()) <= EDITS_MAX);
     let (distance, name) = similar.map(|name| (strsim::levenshtein(typed, name), name)).min()?;
     (distance <= EDITS_MAX.min(name.len() / 2)).then_some(name)

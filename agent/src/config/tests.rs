@@ -15,13 +15,13 @@ fn flag(setting: Setting, value: &str) -> Layer {
     layer
 }
 
-/// Resolves a file's text alone and gives the message.
+/// Loads `text` as the only configuration source and returns the error message.
 fn refusal(text: &str) -> String {
     let layer = match file::parse("weft.toml", text) {
         Ok(layer) => layer,
         Err(error) => return error.to_string(),
     };
-    resolve(&[&layer]).expect_err("must be refused").to_string()
+    resolve(&[&layer]).expect_err("configuration should be rejected").to_string()
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn file_mistakes_name_file_line_and_key() {
     for (text, expected) in cases {
         assert_eq!(refusal(text), expected);
     }
-    // The modules that parse these values word the rest of the message.
+    // The rest of these messages comes from the modules that parse the values.
     for (text, parts) in [
         ("seed = [\"peer\"]", ["\"peer\"", "port"]),
         ("log-format = \"xml\"", ["\"xml\"", "json"]),
@@ -145,9 +145,11 @@ fn secrets_come_from_the_environment_or_a_file_and_are_not_shown() {
     assert_eq!(read_keys(&config.keys).expect("valid").len(), 1);
     let shown = format!("{config:?} {}", print(&config, true));
     assert!(!shown.contains("0b0b") && shown.contains("set, not shown"), "{shown}");
-    let both = load(&flag(settings::KEY_FILE, "/k"), vars, None).expect_err("one of them");
+    let both =
+        load(&flag(settings::KEY_FILE, "/k"), vars, None).expect_err("key and key file conflict");
     assert!(both.to_string().starts_with("WEFT_KEY: conflicts with --key-file"), "{both}");
-    let bad = load(&Layer::default(), env(&[("WEFT_KEY", "0b0b")]), None).expect("read later");
+    let bad = load(&Layer::default(), env(&[("WEFT_KEY", "0b0b")]), None)
+        .expect("keys are not parsed on load");
     let error = read_keys(&bad.keys).expect_err("too short").to_string();
     assert!(
         error.starts_with("WEFT_KEY: line 1: ") && error.contains("64") && !error.contains("0b0b"),
@@ -162,9 +164,9 @@ fn secrets_come_from_files_that_the_environment_names() {
     use std::os::unix::fs::PermissionsExt as _;
     let secret = |text: &str, mode: u32| {
         let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
-        file.write_all(text.as_bytes()).expect("room");
+        file.write_all(text.as_bytes()).expect("write secret");
         let mode = std::fs::Permissions::from_mode(mode);
-        file.as_file().set_permissions(mode).expect("our own file");
+        file.as_file().set_permissions(mode).expect("set permissions");
         file
     };
     let key = secret(&"0b".repeat(32), 0o600);
@@ -177,12 +179,12 @@ fn secrets_come_from_files_that_the_environment_names() {
         ("WEFT_BIND", "10.0.0.5:7946"),
         ("WEFT_HTTP", "10.0.0.5:7980"),
     ]);
-    let config = load(&Layer::default(), vars, None).expect("both addresses are covered");
+    let config = load(&Layer::default(), vars, None).expect("key and token allow both addresses");
     assert_eq!(read_keys(&config.keys).expect("valid"), ["0b".repeat(32).parse().expect("a key")]);
     assert!(config.http_token.read(crate::http::BearerToken::new).expect("valid").is_some());
     let vars = env(&[("WEFT_KEY_FILE", &path(&read_by_all))]);
-    let config = load(&Layer::default(), vars, None).expect("read later");
-    let error = read_keys(&config.keys).expect_err("others can read it").to_string();
+    let config = load(&Layer::default(), vars, None).expect("key files are not read on load");
+    let error = read_keys(&config.keys).expect_err("file is world-readable").to_string();
     assert!(error.starts_with("WEFT_KEY_FILE: ") && error.contains("chmod 600"), "{error}");
     assert!(!error.contains("0c0c"), "{error}");
 }

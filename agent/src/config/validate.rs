@@ -26,7 +26,8 @@ fn link_warning(config: &AgentConfig) -> Option<String> {
     Some(format!("{origin}: {link} is read as a region name; to dial it, use REGION={link}"))
 }
 
-/// Nothing leaves the machine in the clear unless someone said so in so many words.
+/// Rejects a non-loopback address without a key or token, unless the matching `insecure` setting
+/// explicitly allows it.
 fn check_exposure(config: &AgentConfig) -> Result<(), ConfigError> {
     let exposed = |origin: &SettingSource, problem: String| {
         Err(ConfigError::BadValue { origin: origin.clone(), problem })
@@ -59,7 +60,8 @@ fn check_exposure(config: &AgentConfig) -> Result<(), ConfigError> {
     }
 }
 
-/// A gateway has something to do, and a key to do it with.
+/// Checks that the cross-region settings are consistent, and that a gateway has a link, a namespace
+/// to forward and a key.
 fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
     let missing = |origin: &SettingSource, problem: &str| {
         Err(ConfigError::BadValue { origin: origin.clone(), problem: problem.to_owned() })

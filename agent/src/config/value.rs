@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 /// 1 MB to 1 TiB.
 const SIZE_RANGE: std::ops::RangeInclusive<u64> = 1_000_000..=1 << 40;
 
-/// The multicast carrier.
+/// The `multicast` setting: a group address, or off.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MulticastConfig {
     Off,
@@ -27,7 +27,7 @@ impl fmt::Display for MulticastConfig {
     }
 }
 
-/// The admin interface.
+/// The `http` setting: the admin API's listen address, or off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HttpListen {
     Off,
@@ -64,7 +64,7 @@ pub(super) fn without_scheme<'a>(text: &'a str, scheme: &str) -> &'a str {
     }
 }
 
-/// An address that others can send to.
+/// Parses an address that other peers can send to.
 pub(super) fn reachable(text: &str) -> Result<SocketAddr, String> {
     let addr = address(text)?;
     if addr.ip().is_unspecified() || addr.ip().is_multicast() || addr.port() == 0 {
@@ -73,7 +73,7 @@ pub(super) fn reachable(text: &str) -> Result<SocketAddr, String> {
     Ok(addr)
 }
 
-/// A multicast group and port.
+/// Parses a multicast group and port.
 fn group(text: &str) -> Result<SocketAddr, String> {
     let addr = address(text)?;
     if !addr.ip().is_multicast() || addr.port() == 0 {

@@ -19,25 +19,27 @@ use super::protocol::{Files, PeerArgs};
 use super::store::Store;
 use crate::journal::{Origin, Published, PublishedWriter};
 
-/// Cache reads per write: caches are read more often than written, and the reads keep them filled.
+/// Cache reads per write. Caches are read more often than written, and the reads keep them
+/// populated.
 const READS_PER_WRITE: u32 = 4;
-/// A writer that was held up (flow control, a stopped machine) catches up at most this much.
+/// Maximum backlog that a writer makes up after a stall, such as flow control or a paused machine.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-/// Stale values that a peer tells of. One is too many.
+/// Maximum number of stale values that a peer reports. A single one already fails the run.
 const STALE_TOLD_MAX: usize = 1_000;
-/// Bits of a value below the life that wrote it: more writes than a demo can make.
+/// A value has the writing process in its upper bits and a write counter in this many lower bits,
+/// enough for more writes than a demo can make.
 const VALUE_LIFE_SHIFT: u32 = 40;
 
-/// What the application thread shares with the peer.
+/// State shared between the application thread and the peer.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Told to stop.
+    /// Set to stop the workload.
     pub(super) stop: AtomicBool,
-    /// Publish calls that returned.
+    /// Number of completed publish calls.
     pub(super) published: AtomicU64,
 }
 
-/// The thread that uses the cache, and the journal of what it published.
+/// The workload of one peer, with the journal of the records it published.
 pub(super) struct Application {
     cache: Cache<u64>,
     store: Arc<Store>,
@@ -46,14 +48,14 @@ pub(super) struct Application {
     journal: PublishedWriter,
     progress: Arc<Progress>,
     rate: u32,
-    /// The next value to write; no two writes of a demo write the same.
+    /// The most recently written value. Values are unique across the whole demo.
     value: u64,
-    /// Drives loads, which are asynchronous.
+    /// Runs the asynchronous cache loads.
     runtime: tokio::runtime::Runtime,
 }
 
 impl Application {
-    /// Opens the store, the keys and the journal of the stream with the number `boot`.
+    /// Opens the store and the key stream, and creates the journal for generation `generation`.
     pub(super) fn new(
         args: &PeerArgs,
         cache: &Cache<u64>,
@@ -75,7 +77,7 @@ impl Application {
         })
     }
 
-    /// Reads and writes at the asked rate until it is told to stop.
+    /// Reads and writes at the configured rate until the stop flag is set.
     pub(super) fn run(mut self) -> anyhow::Result<()> {
         let pause = Duration::from_secs(1) / self.rate;
         let mut due = Instant::now();
@@ -114,7 +116,8 @@ impl Application {
         let write = self.cache.begin_write(&key).blocking().context("cannot publish")?;
         self.store.write(number, self.value)?;
         let called_at = monotonic_nanos();
-        // Stored or overtaken: the others are told in any case.
+        // The invalidation is published even if a concurrent one keeps this value from being
+        // cached.
         write.insert(self.value);
         let hash = self.hasher.hash(key.as_bytes()).0;
         self.journal.record(Published { hash, called_at })?;
@@ -131,13 +134,13 @@ fn key_stream(args: &PeerArgs) -> anyhow::Result<KeyStream> {
     })
 }
 
-/// Which life wrote this value, and which of its writes that was, from 1.
+/// Decodes a value into the process that wrote it and the 1-based number of that write.
 pub(super) const fn writer(value: u64) -> (u64, u64) {
     ((value >> VALUE_LIFE_SHIFT).wrapping_sub(1), value & ((1 << VALUE_LIFE_SHIFT) - 1))
 }
 
-/// Compares what is cached with what the store holds: keys compared, and the store's values where
-/// they differ, as far as there is room.
+/// Compares the cache with the store. Returns the number of keys compared, and the store's values
+/// for up to [`STALE_REPORTED_MAX`] keys that differ.
 pub(super) fn compare(cache: &Cache<u64>, store: &Store, keys: u32) -> io::Result<(u64, Vec<u64>)> {
     let (mut checked, mut stale) = (0, Vec::new());
     for key in 0..keys {

@@ -8,15 +8,15 @@ use crate::cli::exit::EXIT_CODES_HELP;
 use crate::cli::output::Format;
 
 const PEERS_MIN: u64 = 2;
-/// Each is a process; more tell the machine's story and not the mesh's.
+/// Each peer is a process, so with more the results would measure the host rather than the mesh.
 const PEERS_MAX: u64 = 32;
-/// Time for a kill, a restart and something to happen before and after.
+/// Leaves time for a kill and a restart, with traffic before and after.
 const SECONDS_MIN: u64 = 5;
 const SECONDS_MAX: u64 = 600;
 const RATE_MAX: u64 = 100_000;
-/// Spelt with ten digits; a store of 80 MB at most.
+/// Keys are formatted with ten digits, and this limits the store to 80 MB.
 const KEYS_MAX: u64 = 10_000_000;
-/// From here on nearly every access is to one key.
+/// Beyond this exponent, nearly every access is to the same key.
 const ZIPF_MAX: f64 = 5.0;
 
 /// Run a local mesh, kill a peer, and check that no invalidations are lost.
@@ -78,7 +78,7 @@ fn skew(text: &str) -> Result<f64, String> {
 }
 
 impl DemoArgs {
-    /// Records that will be published at most.
+    /// Returns an upper bound on the number of records that the run publishes.
     pub(super) fn records(&self) -> u64 {
         self.peers as u64 * self.seconds * u64::from(self.rate)
     }

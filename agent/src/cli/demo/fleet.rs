@@ -20,32 +20,33 @@ use hdrhistogram::Histogram;
 use super::protocol::{Files, Order, PeerArgs, Report};
 use crate::journal::{Ledger, LifeId, Owed, Tail};
 
-/// Latencies are told apart to three digits, from a nanosecond to an hour.
+/// The latency histogram covers one nanosecond to one hour, with three significant digits.
 const LATENCY_MAX_NANOS: u64 = 3_600_000_000_000;
 const LATENCY_DIGITS: u8 = 3;
-/// A peer that was told to quit leaves the mesh in at most two seconds.
+/// Time for a peer to exit after `quit`. Leaving the mesh takes at most two seconds.
 const QUIT_MAX: Duration = Duration::from_millis(2_500);
-/// How often an ending peer is looked at.
+/// Interval at which an exiting peer is polled.
 const QUIT_POLL: Duration = Duration::from_millis(10);
-/// Of a failed peer's log, this much is shown: its last words.
+/// Number of trailing log lines shown for a failed peer.
 const LOG_SHOWN_LINES: usize = 5;
 
-/// Reports that wait for the parent: some seconds' worth of the largest demo. When it is full, a
-/// peer's reports wait in its pipe.
+/// Capacity of the report queue, which is a few seconds of the largest demo. When it is full,
+/// reports wait in the peers' pipes.
 const HEARD_MAX: usize = 1_024;
 
-/// An empty histogram of nanoseconds.
+/// Returns an empty latency histogram, in nanoseconds.
 pub(super) fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MAX_NANOS, LATENCY_DIGITS)
         .expect("invariant: the bounds are constants that the histogram accepts")
 }
 
-/// A new directory that is removed when it goes out of scope.
+/// A temporary directory that is removed on drop.
 #[derive(Debug)]
 pub(super) struct TempDir(pub(super) PathBuf);
 
 impl TempDir {
-    /// Makes it where temporary files belong, for this user only.
+    /// Creates a directory in the system's temporary directory, accessible only to the current
+    /// user.
     pub(super) fn create() -> anyhow::Result<Self> {
         let since_epoch = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = format!("weft-demo-{}-{}", std::process::id(), since_epoch.as_nanos());
@@ -64,17 +65,17 @@ impl Drop for TempDir {
     }
 }
 
-/// One process of one peer.
+/// The child process of one generation of a peer.
 #[derive(Debug)]
 pub(super) struct ChildProcess {
     pub(super) name: String,
     pub(super) life: LifeId,
     pub(super) report: Report,
-    /// Latencies of what it applied of others.
+    /// Latencies of the records that this process applied from other peers.
     pub(super) latencies: Histogram<u64>,
-    /// Whether it was told to publish.
+    /// Whether the process was sent the `start` command.
     pub(super) started: bool,
-    /// Whether this demo killed it.
+    /// Whether the demo killed the process.
     pub(super) killed: bool,
     number: u64,
     child: Child,
@@ -83,14 +84,13 @@ pub(super) struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// The process id.
     pub(super) fn pid(&self) -> u32 {
         self.child.id()
     }
 
     fn tell(&mut self, order: Order) {
         if let Some(stdin) = &mut self.child.stdin {
-            // A peer that has died is noticed by the end of its stdout.
+            // A dead peer is detected by EOF on its stdout, so a write error can be ignored.
             writeln!(stdin, "{}", order.word()).ok();
         }
         self.started |= order == Order::Start;
@@ -104,12 +104,12 @@ impl Drop for ChildProcess {
     }
 }
 
-/// What a peer's stdout said.
+/// A process number and its report, or `None` at EOF on its stdout.
 type Heard = (u64, Option<Report>);
 
-/// All processes of a demo, also those that were killed, in the order of their start.
+/// All processes of a demo, including killed ones, in the order they were started.
 pub(super) struct Fleet {
-    // Dropped in this order: no process outlives the directory it writes to.
+    // Fields drop in declaration order, so no process outlives the directory it writes to.
     pub(super) processes: Vec<ChildProcess>,
     pub(super) ledger: Ledger,
     heard: Receiver<Heard>,
@@ -127,7 +127,8 @@ impl Fleet {
         Files(self.dir.0.clone())
     }
 
-    /// Starts a process; its index in `processes`. `args.life` and `args.dir` are filled in here.
+    /// Starts a process and returns its index in `processes`. Overwrites `args.life` and
+    /// `args.dir`.
     pub(super) fn spawn(&mut self, mut args: PeerArgs, owed: Owed) -> anyhow::Result<usize> {
         let index = self.processes.len();
         let number = index as u64;
@@ -141,7 +142,8 @@ impl Fleet {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log)
-            // Its own group: Ctrl-C reaches the parent only, which then ends the demo in order.
+            // In a separate process group, Ctrl-C reaches only the parent, which then shuts the
+            // demo down cleanly.
             .process_group(0)
             .spawn()
             .context("cannot start a peer")?;
@@ -162,7 +164,7 @@ impl Fleet {
         });
         thread::Builder::new().name(format!("hear-{number}")).spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                // A peer prints nothing but reports; a line cut by a kill is no report.
+                // A peer prints only reports, so an invalid line was truncated by a kill.
                 if let Ok(report) = serde_json::from_str(&line)
                     && hears.send((number, Some(report))).is_err()
                 {
@@ -174,17 +176,17 @@ impl Fleet {
         Ok(index)
     }
 
-    /// Nodes that were not killed.
+    /// Returns the processes that were not killed.
     pub(super) fn live(&self) -> impl Iterator<Item = &ChildProcess> {
         self.processes.iter().filter(|process| !process.killed)
     }
 
-    /// Gives an order to one peer.
+    /// Sends a command to one process.
     pub(super) fn tell(&mut self, index: usize, order: Order) {
         self.processes[index].tell(order);
     }
 
-    /// Gives an order to all live processes.
+    /// Sends a command to all live processes.
     pub(super) fn tell_all(&mut self, order: Order) {
         self.processes
             .iter_mut()
@@ -192,7 +194,7 @@ impl Fleet {
             .for_each(|process| process.tell(order));
     }
 
-    /// Kills a peer with SIGKILL and waits until the kernel has taken it away.
+    /// Kills a process with SIGKILL and reaps it.
     pub(super) fn kill(&mut self, index: usize) -> io::Result<()> {
         let process = &mut self.processes[index];
         process.killed = true;
@@ -202,10 +204,10 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits for `pause` at most while taking in reports.
+    /// Receives reports for `duration`.
     ///
-    /// # Errors
-    /// When a peer ended that should not have, with its last words.
+    /// Fails if a peer reports an error or exits unexpectedly. In the latter case, the error
+    /// includes the end of its log.
     pub(super) fn listen(&mut self, pause: Duration) -> anyhow::Result<()> {
         let until = Instant::now() + pause;
         while let Ok((number, report)) =
@@ -241,11 +243,11 @@ impl Fleet {
         Ok(())
     }
 
-    /// Reads on in all journals.
+    /// Feeds new entries from all journals into the ledger.
     pub(super) fn read_journals(&mut self) -> io::Result<()> {
         let Self { processes, ledger, .. } = self;
-        // What was applied first: what it was published as is then already on disk, but for the
-        // few records whose publish call has not returned.
+        // Read the applied journals first. The matching published entries are then already on disk,
+        // except for the few records whose publish call has not returned.
         for process in processes.iter_mut() {
             process.applied.observed(|observed| ledger.observed(process.life, observed))?;
         }
@@ -262,7 +264,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Lets all live processes leave the mesh and end; whoever takes too long is killed.
+    /// Asks all live processes to leave the mesh and exit. Any that miss the deadline are killed.
     pub(super) fn quit(mut self) {
         self.tell_all(Order::Quit);
         let until = Instant::now() + QUIT_MAX;
@@ -274,7 +276,7 @@ impl Fleet {
     }
 }
 
-/// The hidden subcommand with its arguments; see [`PeerArgs`].
+/// Returns the command line of the hidden `demo-peer` subcommand. See [`PeerArgs`].
 fn command_line(args: &PeerArgs) -> Vec<String> {
     let mut line = vec!["demo-peer".to_owned()];
     let mut put = |flag: &str, value: String| line.push(format!("--{flag}={value}"));

@@ -1,6 +1,6 @@
 //! Human-readable formatting of counts and durations.
 
-/// `1234567` as `1,234,567`.
+/// Formats a number with thousands separators, as in `1,234,567`.
 pub(super) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -13,9 +13,9 @@ pub(super) fn count(number: u64) -> String {
     text
 }
 
-/// A duration in nanoseconds to three digits, in the unit that suits it.
+/// Formats a duration with three significant digits and a suitable unit.
 pub(super) fn nanos(nanos: u64) -> String {
-    // Three digits are shown: what a double loses beyond 2^53 is not among them.
+    // The precision that `f64` loses above 2^53 does not affect the first three digits.
     let nanos = nanos as f64;
     let (value, unit) = [(1e9, "s"), (1e6, "ms"), (1e3, "us")]
         .into_iter()

@@ -15,7 +15,7 @@ use rand::SeedableRng as _;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand_distr::{Distribution as _, Zipf};
 
-/// Where a peer's keys come from.
+/// The sequence of keys that a peer accesses.
 #[derive(Debug)]
 pub(super) enum KeyStream {
     Zipf { zipf: Zipf<f64>, rng: Xoshiro256PlusPlus },
@@ -29,7 +29,7 @@ impl KeyStream {
         Ok(Self::Zipf { zipf, rng: Xoshiro256PlusPlus::seed_from_u64(seed) })
     }
 
-    /// Repeats `keys`, which must not be empty, from `offset` on.
+    /// Cycles through `keys`, which must not be empty, starting at `offset`.
     pub(super) fn trace(keys: Vec<u32>, offset: usize) -> Self {
         let next = offset % keys.len();
         Self::Trace { keys, next }
@@ -48,17 +48,17 @@ impl KeyStream {
     }
 }
 
-/// A key's number as applications spell keys: 15 bytes.
+/// Formats a key number as a typical 15-byte application key.
 pub(super) fn spell(key: u32) -> String {
     format!("user:{key:010}")
 }
 
-/// A trace as far as the demo needs it.
+/// The part of an access trace that the demo replays.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Trace {
-    /// Dense key numbers.
+    /// The key of each access, numbered densely from 0.
     pub(super) accesses: Vec<u32>,
-    /// How many different keys there are.
+    /// Number of distinct keys.
     pub(super) keys: u32,
 }
 
@@ -98,7 +98,7 @@ impl Trace {
         Self { accesses, keys }
     }
 
-    /// The accesses of a trace that [`Trace::save`] wrote, with the key numbers it has.
+    /// Reads a trace written by [`Trace::save`], without renumbering its keys.
     pub(super) fn reload(path: &Path) -> io::Result<Vec<u32>> {
         let bytes = fs::read(path)?;
         let (keys, _torn) = bytes.as_chunks();
@@ -138,7 +138,7 @@ fn decompress(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
     let out = child.stdout.take().context("invariant: stdout is piped")?;
     let read = read_at_most(out, bytes_max);
     if matches!(&read, Ok(bytes) if bytes.len() == bytes_max) {
-        // There may be more than is needed; the rest of its work is of no use.
+        // The limit was reached, so any remaining output is not needed.
         child.kill().ok();
         child.wait()?;
         return Ok(read?);
@@ -154,7 +154,8 @@ fn decompress(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Pearson's statistic over the first ranks one by one and the rest in one cell.
+    /// Returns Pearson's chi-square statistic, with one cell for each of the first `cells` ranks
+    /// and one for the rest.
     fn chi_square(keys: u32, exponent: f64, cells: u32) -> f64 {
         let mut stream = KeyStream::zipf(keys, exponent, 7).unwrap();
         let draws = 200_000;
@@ -178,7 +179,7 @@ mod tests {
 
     #[test]
     fn draws_follow_the_weights() {
-        // 50 degrees of freedom: 99.9 % of true samplers stay below 86.7.
+        // With 50 degrees of freedom, a correct sampler stays below 86.7 with probability 99.9 %.
         for exponent in [0.0, 0.5, 0.99, 1.0, 1.2, 2.0] {
             let statistic = chi_square(1_000, exponent, 50);
             assert!(statistic < 86.7, "exponent {exponent}: {statistic}");

@@ -29,16 +29,14 @@ use self::scenario::Script;
 use super::exit::{self, Failure};
 use super::output::{self, Format};
 
-/// All records of a run are compared: 16 bytes each in memory, and 8 on disk for each peer.
+/// Maximum number of records in a run. All are checked, and each takes 16 bytes of memory plus 8
+/// bytes of disk per peer.
 const RECORDS_MAX: u64 = 10_000_000;
 
 /// Runs the demo. Must not be called inside a tokio runtime.
 ///
-/// The exit code is 0 if all that the mesh promises was kept, 1 if not, and 130 after an interrupt.
-///
-/// # Errors
-/// When the arguments ask for too much, or the demo itself could not be carried out: no trace, no process,
-/// no directory.
+/// The exit code is 0 if every guarantee held, 1 if not, and 130 after an interrupt. Fails if the
+/// arguments exceed [`RECORDS_MAX`], or if the trace, a process or the directory cannot be set up.
 pub(super) fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     if args.records() > RECORDS_MAX {
         let refused = format!(
@@ -65,8 +63,8 @@ pub(super) fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-/// A flag that the first SIGINT, SIGTERM or SIGHUP sets; the second ends this process at once, and
-/// the peers, which notice, clean up after it.
+/// Returns a flag that is set by the first SIGINT, SIGTERM or SIGHUP. A second signal exits
+/// immediately, in which case the orphaned peers remove the demo's files.
 fn watch_signals() -> anyhow::Result<Arc<AtomicBool>> {
     let interrupted = Arc::new(AtomicBool::new(false));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

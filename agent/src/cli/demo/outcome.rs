@@ -15,7 +15,7 @@ use crate::journal::Verdict;
 /// Version of the JSON object.
 const SCHEMA: u32 = 1;
 
-/// How long records took from the publish call until they were applied, in microseconds.
+/// Percentiles of the latency from publishing a record to applying it, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Latency {
     pub(super) p50: f64,
@@ -25,7 +25,7 @@ pub(super) struct Latency {
 }
 
 impl Latency {
-    /// None when nothing was measured.
+    /// Returns `None` if the histogram is empty.
     pub(super) fn of(histogram: &Histogram<u64>) -> Option<Self> {
         let at = |quantile| micros(histogram.value_at_quantile(quantile));
         (!histogram.is_empty()).then(|| Self {
@@ -37,12 +37,13 @@ impl Latency {
     }
 }
 
-/// Nanoseconds as microseconds, to the nanosecond; a demo's are far below a double's 2^53.
+/// Converts nanoseconds to microseconds. No precision is lost, because latencies are far below 2^53
+/// ns.
 fn micros(nanos: u64) -> f64 {
     nanos as f64 / 1e3
 }
 
-/// One process of the demo.
+/// The results of one process.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct LifeOutcome {
     pub(super) name: String,
@@ -60,24 +61,25 @@ pub(super) struct LifeOutcome {
     pub(super) latency_us: Option<Latency>,
 }
 
-/// Everything the demo found out.
+/// The results of a demo run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Outcome {
     pub(super) schema: u32,
-    /// Whether all that was promised was kept.
+    /// Whether the run completed and every guarantee held.
     pub(super) ok: bool,
     pub(super) interrupted: bool,
     pub(super) peers: usize,
     pub(super) rate: u32,
     pub(super) seed: u64,
-    /// How long records were published.
+    /// Duration of the workload.
     pub(super) seconds: f64,
-    /// From the order to stop until every live peer had everything; none if that never came.
+    /// Time from the stop command until every live peer had caught up, or `None` if they did not.
     pub(super) settled_after_seconds: Option<f64>,
     pub(super) published: u64,
     pub(super) lost: u64,
+    /// Number of records that the killed peer had not sent to any survivor.
     pub(super) untold: u64,
-    /// Cached values that these should have removed.
+    /// Number of stale cached values that the unsent records would have invalidated.
     pub(super) stale_untold: u64,
     pub(super) before_join: u64,
     pub(super) duplicates: u64,
@@ -88,11 +90,11 @@ pub(super) struct Outcome {
     pub(super) stale: u64,
     pub(super) latency_us: Option<Latency>,
     pub(super) lives: Vec<LifeOutcome>,
-    /// A few of the lost records, for whoever has to find out why.
+    /// A sample of the lost records, for debugging.
     pub(super) lost_examples: Vec<String>,
 }
 
-/// What the parent knows and the ledger does not.
+/// Parameters and measurements of a run that the ledger does not record.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Course {
     pub(super) peers: usize,
@@ -103,8 +105,11 @@ pub(super) struct Course {
     pub(super) interrupted: bool,
 }
 
-/// Whether a stale value may be so: what the store holds was written last of all by a life that was
-/// killed before anybody had heard of it. Its journal may lack the last write too.
+/// Returns whether an unsent invalidation explains a stale cache entry.
+///
+/// That is the case if `stored`, the value in the store, is one of the last writes of a process
+/// that was killed before any other peer received them. The very last write may also be missing
+/// from its journal.
 pub(super) fn is_untold(stored: u64, verdict: &Verdict) -> bool {
     let (life, write) = writer(stored);
     let life = usize::try_from(life).ok().and_then(|life| verdict.lives.get(life));
@@ -112,8 +117,8 @@ pub(super) fn is_untold(stored: u64, verdict: &Verdict) -> bool {
 }
 
 impl Outcome {
-    /// Unites the ledger's verdict with what the nodes reported; `lives` is in the ledger's order
-    /// and comes with what the ledger can't know.
+    /// Combines the ledger's verdict with the peers' reports. `processes` must be in the ledger's
+    /// order, with the fields that the ledger does not track already set.
     pub(super) fn new(course: Course, verdict: &Verdict, mut lives: Vec<LifeOutcome>) -> Self {
         for (outcome, life) in lives.iter_mut().zip(&verdict.lives) {
             outcome.published = life.published;
@@ -162,9 +167,9 @@ impl Outcome {
         outcome
     }
 
-    /// One JSON object.
+    /// Serialises the outcome as one JSON object.
     pub(super) fn to_json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("invariant: these types serialise")
+        serde_json::to_string_pretty(self).expect("invariant: the outcome serialises")
     }
 
     fn headline(&self) -> String {
@@ -203,7 +208,7 @@ impl Outcome {
             let shown = |pick: fn(&Latency) -> f64| {
                 life.latency_us.as_ref().map_or_else(|| "-".into(), |l| from_micros(pick(l)))
             };
-            // Nothing is owed to the dead.
+            // A killed process is not required to apply any records.
             let lost = if life.killed { "-".into() } else { count(life.lost) };
             let before = if life.restarted { count(life.before_join) } else { "-".into() };
             let (p50, p99) = (shown(|l| l.p50), shown(|l| l.p99));
@@ -220,7 +225,7 @@ impl Outcome {
 }
 
 fn from_micros(micros: f64) -> String {
-    // Positive and below an hour: rounding can't leave the range.
+    // Latencies are positive and below an hour, so the cast cannot overflow.
     nanos((micros * 1e3).round() as u64)
 }
 
@@ -317,7 +322,8 @@ mod tests {
         }
     }
 
-    /// The second of two peers was killed and restarted; the first lacks `lacking` of its records.
+    /// Returns the outcome of a run in which the second of two peers was killed and restarted, and
+    /// the first is missing `missing` of its records.
     fn outcome(course: Course, lacking: u64) -> Outcome {
         let origin = Origin { peer: 2, boot: 9 };
         let mut ledger = Ledger::default();
@@ -385,11 +391,11 @@ PASS: no invalidations lost, although a peer was killed while publishing
         let hashes = (1..=8).collect();
         ledger.observed(lives[0], Observed::Applied { origin, first_seq: 1, at: 2, hashes });
         let value = |life: u64, write: u64| ((life + 1) << 40) + write;
-        assert!(!is_untold(value(1, 9), &ledger.verdict()), "it is alive");
+        assert!(!is_untold(value(1, 9), &ledger.verdict()), "a live process has no unsent writes");
         ledger.killed(lives[1]);
         let verdict = ledger.verdict();
         assert_eq!(verdict.untold, 2);
-        // The eleventh was written, and is not in the journal.
+        // The eleventh write reached the store but not the journal.
         let excused: Vec<u64> = (1..=11).filter(|n| is_untold(value(1, *n), &verdict)).collect();
         assert_eq!(excused, [9, 10, 11]);
         for stored in [0, value(0, 11), value(7, 11), u64::MAX] {

@@ -23,27 +23,25 @@ use crate::journal::{AppliedWriter, Origin};
 
 /// The cache that all peers share.
 const NAMESPACE: &str = "demo";
-/// Batches the journal may be behind: at one record a batch some seconds, on a machine so busy that
-/// the journal's thread does not run.
+/// Number of batches by which the journal may lag. At one record per batch this covers a few
+/// seconds in which a busy machine does not schedule the journal's thread.
 const WATCH_BATCHES: usize = 65_536;
-/// How often a peer looks whether it has met all members: the resolution of "joined after".
+/// Interval of the membership check, and so the resolution of the reported join time.
 const TICK: Duration = Duration::from_millis(20);
-/// Ticks between two flushes of the applied journal: a tenth of a second, so that the live table
-/// is fresh and the writing costs nothing.
+/// Ticks between flushes of the applied journal. Flushing every 100 ms keeps the live table current
+/// at negligible cost.
 const FLUSH_TICKS: u32 = 5;
-/// Ticks between two reports.
+/// Ticks between reports.
 const REPORT_TICKS: u32 = 10;
-/// From the moment a peer sees all members until everything new is owed to it. A peer that joins
-/// meets the others within this time on any machine that can run the demo; later records can't be
-/// blamed on the joining.
+/// Delay from a peer seeing all members until it must apply every new record. On any machine that
+/// can run the demo, joining completes within this time, so it cannot explain a later loss.
 const JOIN_GRACE: Duration = Duration::from_millis(500);
-/// Orders that wait for the peer: the parent sends four in a peer's life.
+/// Capacity of the command queue. The parent sends each process four commands.
 const ORDERS_MAX: usize = 4;
 
-/// Runs a peer until it is told to quit. Must not be called inside a tokio runtime.
+/// Runs a peer until it receives `quit`. Must not be called inside a tokio runtime.
 ///
-/// # Errors
-/// When the mesh does not start or a journal can't be written.
+/// Fails if the mesh does not start or a journal cannot be written.
 pub(crate) fn run(args: PeerArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -132,7 +130,7 @@ impl DemoPeer {
         }
     }
 
-    /// What a tick brings: see whether all members are there, flush, report.
+    /// Checks whether the peer has joined, flushes the journal and sends a report, each when due.
     fn look(&mut self, ticks: u32) -> anyhow::Result<()> {
         let report_due = ticks.is_multiple_of(REPORT_TICKS);
         let was_joined = self.report.owed_from.is_some();
@@ -140,7 +138,8 @@ impl DemoPeer {
             let members = self.mesh.members();
             let alive = members.iter().filter(|member| member.state == MemberState::Alive);
             self.report.alive = alive.count();
-            // Not before it takes records: who starts with all the others holds them back at first.
+            // Also wait for `joined`: a peer that starts together with all the others initially
+            // holds records back.
             let joined = self.report.alive >= self.args.peers && self.mesh.status().joined;
             if !was_joined && joined {
                 let grace = u64::try_from(JOIN_GRACE.as_nanos())?;
@@ -197,7 +196,8 @@ impl DemoPeer {
             };
         }
         self.report.publishing = self.application.is_some();
-        // Relaxed: a report is a snapshot; after the thread's end the join above orders it.
+        // Relaxed: a report is only a snapshot. Once the thread has finished, the join above orders
+        // the final count.
         self.report.published = self.progress.published.load(Ordering::Relaxed);
         let mut line = serde_json::to_string(&self.report)?;
         line.push('\n');
@@ -207,7 +207,8 @@ impl DemoPeer {
     }
 }
 
-/// Reads orders on a thread; ends the process when the parent is gone, however it went.
+/// Spawns a thread that reads commands from stdin. It exits the process if the parent terminates
+/// for any reason.
 fn listen_to_parent(files: Files, life: u64) -> Receiver<Order> {
     let (sender, orders) = channel(ORDERS_MAX);
     thread::spawn(move || {

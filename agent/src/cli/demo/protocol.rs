@@ -57,37 +57,38 @@ pub(crate) struct PeerArgs {
     pub(crate) socket_buffer: Option<usize>,
 }
 
-/// What a peer says about itself, one line of JSON.
+/// A peer's status, sent to the parent as one line of JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
-    /// Where it listens.
+    /// The peer's listen address.
     pub(super) addr: String,
-    /// Members it sees alive, itself included.
+    /// Number of live members that the peer sees, including itself.
     pub(super) alive: usize,
-    /// When new records began to be owed to it, on the monotonic clock; none before it joined.
+    /// Monotonic time from which the peer must apply all new records, or `None` until it has
+    /// joined.
     pub(super) owed_from: Option<u64>,
-    /// Publish calls that returned.
+    /// Number of completed publish calls.
     pub(super) published: u64,
-    /// Whether it was told to publish and has not finished.
+    /// Whether the workload is running.
     pub(super) publishing: bool,
-    /// Cached keys compared with the store after `check`.
+    /// Number of cached keys compared with the store, once `check` has run.
     pub(super) checked: Option<u64>,
-    /// What the store holds where they were stale.
+    /// The store's values for the keys whose cached value is stale.
     pub(super) stale: Vec<u64>,
-    /// Why it can't go on.
+    /// A fatal error of the peer.
     pub(super) error: Option<String>,
 }
 
-/// What the parent can ask for.
+/// A command from the parent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Publish.
+    /// Start the workload.
     Start,
-    /// Stop publishing.
+    /// Stop the workload.
     Stop,
     /// Compare the cache with the store.
     Check,
-    /// Leave the mesh and end.
+    /// Leave the mesh and exit.
     Quit,
 }
 
@@ -108,7 +109,7 @@ impl Order {
     }
 }
 
-/// The file names of a demo, known to the parent and to the peers.
+/// Paths of the files in the demo's directory, shared by the parent and the peers.
 #[derive(Clone, Debug)]
 pub(super) struct Files(pub(super) PathBuf);
 
@@ -129,7 +130,8 @@ impl Files {
         self.0.join("trace")
     }
 
-    /// Removes what an orphaned peer can: its own files, and the rest if it is the last.
+    /// Removes an orphaned peer's files. The last peer also removes the shared files and the
+    /// directory.
     pub(super) fn abandon(&self, life: u64) {
         for file in [self.published(life), self.applied(life), self.log(life)] {
             fs::remove_file(file).ok();

@@ -23,42 +23,45 @@ use super::screen::{Row, Screen, State};
 use super::store::Store;
 use crate::journal::{Owed, Verdict};
 
-/// Between two looks at reports, journals and the interrupt flag.
+/// Interval at which reports, journals and the interrupt flag are polled.
 const STEP: Duration = Duration::from_millis(50);
-/// A process that does not listen after this long never will.
+/// Time for the first peer to start listening.
 const LISTEN_MAX: Duration = Duration::from_secs(10);
-/// For five processes on a busy machine to find one another; a quiet one takes under a second.
+/// Time for the peers to discover each other, sized for five processes on a busy machine. On an
+/// idle one it takes under a second.
 const AGREE_MAX: Duration = Duration::from_secs(15);
-/// For the restarted peer to be taken for a new life and not for the dead one.
+/// Time for the restarted peer to be recognised as a new generation rather than as the killed one.
 const REJOIN_MAX: Duration = Duration::from_secs(15);
-/// For the last records to arrive everywhere after the last publish.
+/// Time for the last records to reach every peer after publishing stops.
 const SETTLE_MAX: Duration = Duration::from_secs(10);
-/// For the processes to compare their caches with the store.
+/// Time for the peers to compare their caches with the store.
 const CHECK_MAX: Duration = Duration::from_secs(10);
-/// What is still on its way after an interrupt is waited for this long: nobody likes to wait then.
+/// Time to wait for in-flight records after an interrupt. It is short, because the user wants to
+/// exit.
 const INTERRUPT_GRACE: Duration = Duration::from_millis(250);
-/// When the peer is killed, in hundredths of the publishing time: before the middle, so that the
-/// restarted one has as long to show itself.
+/// When to kill the peer, as a percentage of the publishing time. It is before the midpoint, so
+/// that the restarted peer runs about as long as the killed one did.
 const KILL_AT_PERCENT: u32 = 40;
-/// How long it stays dead: long enough to see the survivors go on without it.
+/// Upper bound on the killed peer's downtime, long enough to show the survivors continuing without
+/// it.
 const DEAD_MAX: Duration = Duration::from_secs(3);
 const DEAD_PERCENT: u32 = 15;
-/// The restarted peer publishes at least this long.
+/// Minimum time for which the restarted peer publishes.
 const AFTER_REJOIN_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Error)]
 #[error("interrupted")]
 struct Interrupted;
 
-/// The demo as it runs.
+/// A running demo.
 pub(super) struct Script {
     args: DemoArgs,
     interrupted: Arc<AtomicBool>,
     fleet: Fleet,
     screen: Screen,
-    /// What each peer's command line has in common.
+    /// Arguments common to all peers.
     template: PeerArgs,
-    /// Accesses in the trace; 0 without one.
+    /// Number of accesses in the trace, or 0 without a trace.
     trace_len: usize,
     course: Course,
 }
@@ -71,7 +74,7 @@ impl Script {
         let files = fleet.files();
         let mut template = PeerArgs {
             name: String::new(),
-            // A name of its own keeps two demos on one machine apart.
+            // A unique cluster name isolates concurrent demos on one machine.
             cluster: format!("weft-demo-{}", std::process::id()),
             bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             seed: None,
@@ -104,7 +107,7 @@ impl Script {
         Ok(Self { args, interrupted, fleet, screen, template, trace_len, course })
     }
 
-    /// Plays it to the end, or to an interrupt.
+    /// Runs the scenario until it completes or is interrupted.
     pub(super) fn play(mut self) -> anyhow::Result<Outcome> {
         match self.acts() {
             Ok(()) => {}
@@ -139,7 +142,7 @@ impl Script {
         self.check()
     }
 
-    /// Starts all peers and waits until each sees all.
+    /// Starts all peers and waits until they have discovered each other.
     fn gather(&mut self) -> anyhow::Result<()> {
         let began = Instant::now();
         let peers = self.args.peers;
@@ -172,7 +175,7 @@ impl Script {
         Ok(())
     }
 
-    /// Lets all publish for the planned time, kills one and brings it back.
+    /// Runs the workload for the planned time, killing and restarting one peer partway through.
     fn publish(&mut self, began: Instant, planned: Duration) -> anyhow::Result<()> {
         let each = count(self.args.rate.into());
         let what = if self.trace_len > 0 { "keys from the trace" } else { "random keys" };
@@ -181,7 +184,7 @@ impl Script {
         self.fleet.tell_all(Order::Start);
         self.wait_until(began + planned * KILL_AT_PERCENT / 100)?;
 
-        // Not the first: the restarted one needs a seed, as it would anywhere.
+        // The first peer stays up, because the restarted peer needs it as a seed.
         let victim = self.args.peers / 2;
         let process = &self.fleet.processes[victim];
         let (name, pid, addr) = (process.name.clone(), process.pid(), process.report.addr.clone());
@@ -189,7 +192,7 @@ impl Script {
         self.fleet.kill(victim).context("cannot kill a peer")?;
         self.wait(DEAD_MAX.min(planned * DEAD_PERCENT / 100), |_| false)?;
 
-        // At its old address, as a restarted service would be.
+        // Reuse the old address, as a restarted service would.
         self.template.bind = addr.parse().context("a peer reported no address")?;
         let reborn_at = Instant::now();
         let reborn = self.spawn(victim, Owed::FromJoin)?;
@@ -209,7 +212,8 @@ impl Script {
         self.wait_until((began + planned).max(Instant::now() + AFTER_REJOIN_MIN))
     }
 
-    /// Stops the publishing and waits until every live peer has all it is owed.
+    /// Stops the workload and waits until every live peer has applied all records it is required
+    /// to.
     fn settle(&mut self) -> anyhow::Result<()> {
         self.screen.say("writes stopped; waiting for the last invalidations to arrive");
         self.fleet.tell_all(Order::Stop);
@@ -228,7 +232,7 @@ impl Script {
         Ok(())
     }
 
-    /// Lets every peer compare its cache with the store.
+    /// Makes every peer compare its cache with the store.
     fn check(&mut self) -> anyhow::Result<()> {
         self.screen.say("comparing every cached value with the database");
         self.fleet.tell_all(Order::Check);
@@ -246,9 +250,9 @@ impl Script {
     fn spawn(&mut self, peer: usize, owed: Owed) -> anyhow::Result<usize> {
         let mut args = self.template.clone();
         args.name = format!("peer-{}", peer + 1);
-        // Spread over the trace, so that peers don't write the same keys at the same moment.
+        // Stagger the offsets, so that peers do not write the same keys at the same time.
         args.trace_offset = self.trace_len / self.args.peers * peer;
-        // Each life has keys of its own; the seed in the upper half keeps runs apart.
+        // Each process gets its own key sequence. The seed in the upper 32 bits distinguishes runs.
         args.random = (self.args.seed << 32) ^ self.fleet.processes.len() as u64;
         self.fleet.spawn(args, owed)
     }
@@ -258,7 +262,7 @@ impl Script {
         Ok(())
     }
 
-    /// Goes on until `done` or until `limit` has passed; whether it was done.
+    /// Polls until `done` returns `true` or `timeout` elapses. Returns `false` on timeout.
     fn wait(
         &mut self,
         limit: Duration,
@@ -286,7 +290,8 @@ impl Script {
         }
     }
 
-    /// Each peer: what its lives did together, how its latest is.
+    /// Returns one row per peer. The published and applied counts are summed over its generations,
+    /// and the other columns describe the latest one.
     fn rows(&mut self) -> Vec<Row> {
         let verdict = self.fleet.ledger.verdict();
         let mut rows: Vec<Row> = Vec::new();

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use super::format::{count, nanos};
 
-/// Between two redraws of the table: fast enough to look alive, slow enough to be read.
+/// Interval between table redraws, short enough to look live and long enough to read.
 const REDRAW: Duration = Duration::from_millis(250);
-/// Between two plain lines.
+/// Interval between progress lines when stderr is not a terminal.
 const PLAIN: Duration = Duration::from_secs(1);
 /// Explains the columns; shown above the table.
 const LEGEND: &str =
     "  Invalidations per peer. behind: not yet applied. p99: publish-to-apply latency.";
 
-/// What a peer is doing.
+/// The displayed state of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Joining,
@@ -37,7 +37,7 @@ impl State {
         }
     }
 
-    /// The terminal's own green, yellow and red; plain text is never coloured.
+    /// Returns the ANSI colour code of the state. Plain output is never coloured.
     fn colour(self) -> &'static str {
         match self {
             Self::Publishing | Self::Ready => "32",
@@ -48,32 +48,32 @@ impl State {
     }
 }
 
-/// One peer, as far as is known.
+/// The current statistics of one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) name: String,
     pub(super) state: State,
     pub(super) published: u64,
     pub(super) applied: u64,
-    /// Records owed to it that it has not applied.
+    /// Number of records that the peer is required to apply but has not yet.
     pub(super) behind: u64,
-    /// 99th percentile of its latencies in nanoseconds; none before the first.
+    /// 99th percentile latency in nanoseconds, or `None` before the first sample.
     pub(super) p99: Option<u64>,
 }
 
-/// Where progress is shown.
+/// The progress display.
 #[derive(Debug)]
 pub(super) struct Screen {
     terminal: bool,
     colour: bool,
     began: Instant,
     drawn_at: Instant,
-    /// Lines of the table that stand on the terminal now.
+    /// Number of table lines currently on the terminal.
     lines: usize,
 }
 
 impl Screen {
-    /// Looks at the environment: a terminal that can move its cursor gets the table.
+    /// Creates the display. It draws a table only on a terminal that supports cursor movement.
     pub(super) fn on_stderr() -> Self {
         let dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         let terminal = io::stderr().is_terminal() && !dumb;
@@ -82,19 +82,19 @@ impl Screen {
         Self { terminal, colour, began, drawn_at: began, lines: 0 }
     }
 
-    /// Prints a line that stays.
+    /// Prints an event on a line that is not redrawn.
     pub(super) fn say(&mut self, event: &str) {
         let erase = self.erase();
         show(&format!("{erase}{} {event}\n", stamp(self.began.elapsed())));
     }
 
-    /// Whether it is time to show the rows again.
+    /// Returns whether the next redraw is due.
     pub(super) fn is_due(&self) -> bool {
         let pause = if self.terminal { REDRAW } else { PLAIN };
         self.drawn_at.elapsed() >= pause
     }
 
-    /// Shows the rows.
+    /// Redraws the table, or prints a progress line.
     pub(super) fn draw(&mut self, rows: &[Row]) {
         self.drawn_at = Instant::now();
         if !self.terminal {
@@ -105,16 +105,17 @@ impl Screen {
         let mut table = vec![String::new(), LEGEND.to_owned()];
         table.extend(render(rows, self.colour));
         self.lines = table.len();
-        // Without wrapping (?7l) a narrow terminal cuts lines off, and the count stays right.
+        // With line wrapping disabled (`?7l`), a narrow terminal truncates lines and the line count
+        // stays correct.
         show(&format!("{erase}\x1b[?7l{}\n\x1b[?7h", table.join("\n")));
     }
 
-    /// Removes the table; the verdict follows.
+    /// Erases the table before the final report is printed.
     pub(super) fn finish(&mut self) {
         show(&self.erase());
     }
 
-    /// What takes the table off the terminal.
+    /// Returns the escape sequence that erases the table.
     fn erase(&mut self) -> String {
         match std::mem::take(&mut self.lines) {
             0 => String::new(),
@@ -123,7 +124,7 @@ impl Screen {
     }
 }
 
-/// A closed stderr is no reason to end the demo.
+/// Writes to stderr. Errors are ignored, because a closed stderr must not stop the demo.
 fn show(text: &str) {
     io::stderr().lock().write_all(text.as_bytes()).ok();
 }
@@ -132,7 +133,7 @@ fn stamp(elapsed: Duration) -> String {
     format!("{:5.1} s ", elapsed.as_secs_f64())
 }
 
-/// The table, line by line.
+/// Renders the table, one string per line.
 pub(super) fn render(rows: &[Row], colour: bool) -> Vec<String> {
     let wide = rows.iter().map(|row| row.name.len()).max().unwrap_or(0).max("peer".len());
     let mut lines = vec![format!(
@@ -153,7 +154,7 @@ pub(super) fn render(rows: &[Row], colour: bool) -> Vec<String> {
     lines
 }
 
-/// The same in one line.
+/// Summarises all rows in one line.
 pub(super) fn plain_line(rows: &[Row]) -> String {
     let published = rows.iter().map(|row| row.published).sum();
     let applied = rows.iter().map(|row| row.applied).sum();

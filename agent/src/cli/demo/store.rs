@@ -11,14 +11,14 @@ use std::path::Path;
 
 const WORD: u64 = size_of::<u64>() as u64;
 
-/// Values by key number; cheap to open once per peer.
+/// A file of values indexed by key number. Each peer opens it once.
 #[derive(Debug)]
 pub(super) struct Store {
     file: File,
 }
 
 impl Store {
-    /// Creates the file, all zeroes. It is sparse: it takes the space of what is written.
+    /// Creates a zero-filled sparse file, which uses disk space only for the values written.
     pub(super) fn create(path: &Path, keys: u32) -> io::Result<()> {
         File::create_new(path)?.set_len(u64::from(keys) * WORD)
     }
@@ -51,6 +51,6 @@ mod tests {
         assert_eq!(reader.read(9).unwrap(), 0);
         writer.write(9, 42).unwrap();
         assert_eq!(reader.read(9).unwrap(), 42);
-        assert!(reader.read(10).is_err(), "there is no eleventh key");
+        assert!(reader.read(10).is_err(), "key 10 is out of range");
     }
 }
