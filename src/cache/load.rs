@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::TryFutureExt as _;
 use weft_proto::id::KeyHash;
 
+use super::answer::{Answer, Kept, Load};
 use super::handle::{Cache, Shared};
-use super::loaded::{Answer, Kept, Load};
 use crate::types::{LoadError, check_key};
 use weft_cache::flight::{self, Flights, LoadFailure, Loads};
 use weft_cache::{EntryMeta, Store, Ticket};

@@ -2,12 +2,12 @@
 //!
 //! This layer joins a table from `weft-cache` to the publish queue and the registry.
 
+mod answer;
 mod builder;
 mod config;
 mod group;
 mod handle;
 mod load;
-mod loaded;
 mod policies;
 mod push;
 mod read_your_writes;
@@ -20,6 +20,8 @@ mod transaction;
 mod warm_restart;
 mod write;
 
+pub(crate) use self::answer::Kept;
+pub use self::answer::{Answer, Load};
 pub use self::builder::CacheBuilder;
 pub(crate) use self::config::{Reopened, ReplicaConfig};
 pub use self::group::{BeginGroupWrite, GroupWrite};
@@ -27,8 +29,6 @@ pub use self::handle::Cache;
 pub(crate) use self::handle::Shared;
 pub(crate) use self::load::load_of;
 pub use self::load::{Loaded, Stale};
-pub(crate) use self::loaded::Kept;
-pub use self::loaded::{Answer, Load};
 pub use self::push::Versioned;
 pub use self::reservation::{Reservation, Reservations};
 pub use self::scan::Scan;

@@ -17,15 +17,15 @@ use crate::registry::{AnyCache, Invalidation, Registry};
 use crate::*;
 use weft_cache::{Horizon, InvalidPattern};
 
-mod broad;
-mod clogged;
+#[cfg(feature = "planted")]
+mod compat;
+mod drop_backlog;
 mod dropped;
 mod groups;
+mod invalidations;
 mod loads;
 mod policies;
 mod pushes;
-#[cfg(feature = "planted")]
-mod released;
 mod states;
 mod writes;
 
