@@ -5,15 +5,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_cache::{CAPACITY_MAX, Horizon, Removal, Settings, is_foreign};
 use weft_proto::time::unslewed;
 
+use super::Shared;
 use super::config::{Config, Reopened, ReplicaConfig};
-use super::handle::{Cache, Shared};
+use super::handle::Cache;
 use super::push::{Pushes, Versioned};
 use crate::publish::Publisher;
 use crate::registry::{Registry, Space};
 use crate::types::{CacheError, Codec, Policy, Rules};
-use weft_cache::{CAPACITY_MAX, Horizon, Removal, Settings, is_foreign};
 
 /// Configures and creates a [`Cache`].
 ///

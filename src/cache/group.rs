@@ -7,6 +7,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use weft_cache::{Change, EntryMeta, Held, Ticket};
 use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use weft_proto::wire::note::Note;
 
@@ -16,7 +17,6 @@ use crate::publish::{Call, EntryOptions, Outgoing, Place, Portion, Publishing, R
 use crate::registry::OwnChange;
 use crate::trace;
 use crate::types::{GroupKey, PublishError, check_key};
-use weft_cache::{Change, EntryMeta, Held, Ticket};
 
 /// Refuses what can't be a group.
 pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {

@@ -3,28 +3,29 @@
 //! The mesh's event loop applies other peers' invalidations through [`AnyCache`]. Publishing is
 //! implemented in `invalidate` and `write`.
 
-use std::any::{Any, type_name};
+use std::any::type_name;
 use std::fmt;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use weft_cache::flight::Flights;
+use weft_cache::sync::drop_later;
+use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::wire::push::PushRecord;
 
+use super::Shared;
 use super::config::Config;
 use super::push::Pushes;
 use super::reservation::{Reservation, Reservations};
 use crate::ops::{Invalidate, Lease, Named, Target};
-use crate::publish::{Membership, Publisher};
+use crate::publish::Publisher;
 use crate::registry::{AnyCache, Invalidation, Registry, Space};
 use crate::types::{Figure, Rules, check_key};
-use weft_cache::flight::Flights;
-use weft_cache::sync::drop_later;
-use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
 
 /// A concurrent in-memory cache that stays coherent with the caches of the same name on other
 /// peers.
@@ -134,38 +135,6 @@ use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
 pub struct Cache<V: Clone + Send + Sync + 'static> {
     pub(crate) shared: Arc<Shared<V>>,
 }
-
-/// What the handles of one cache share.
-pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
-    pub(crate) store: Store<V>,
-    /// How many [`Cache`]s there are. Others may share this for a moment: the loop, the housekeeper.
-    handles: AtomicUsize,
-    /// Released with the last handle, so that an abandoned load does not keep the peer in the mesh.
-    membership: Mutex<Option<Membership>>,
-    /// The settings that the cache was created with.
-    pub(crate) config: Config,
-    /// The state shared by the namespace's loading caches, while there are any.
-    pub(crate) loader: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
-    pub(crate) flights: Flights<V>,
-    pub(crate) space: Space,
-    registry: Arc<Registry>,
-    pub(super) publisher: Publisher,
-    /// Where values travel with their changes.
-    pub(super) pushes: Option<Pushes<V>>,
-    /// Shared with the store.
-    pub(crate) rules: Arc<Rules>,
-    /// When it was surely in the registry, in nanoseconds since the system's boot.
-    pub(super) registered: OnceLock<u64>,
-    /// Whether other peers are asked for what is missing, and changes that are applied here and not queued yet, where they are.
-    pub(crate) loads_once: AtomicBool,
-    pub(crate) changing: AtomicUsize,
-    /// When it last dropped what other peers may have kept, in nanoseconds since the system's boot; 0 if it never did.
-    pub(crate) dropped_alone: AtomicU64,
-    /// What else is to be shown with its own.
-    figures: ArcSwapOption<Figures>,
-}
-
-type Figures = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// For a handle that is counted already.

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use futures_util::TryFutureExt as _;
-use weft_proto::id::KeyHash;
-
-use super::answer::{Answer, Kept, Load};
-use super::handle::{Cache, Shared};
-use crate::types::{LoadError, check_key};
 use weft_cache::flight::{self, Flights, LoadFailure, Loads};
 use weft_cache::{EntryMeta, Store, Ticket};
+use weft_proto::id::KeyHash;
+
+use super::Shared;
+use super::answer::{Answer, Kept, Load};
+use super::handle::Cache;
+use crate::types::{LoadError, check_key};
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Returns the cached value for `key`, or calls `loader` and caches its result.

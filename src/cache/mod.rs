@@ -26,7 +26,6 @@ pub use self::builder::CacheBuilder;
 pub(crate) use self::config::{Reopened, ReplicaConfig};
 pub use self::group::{BeginGroupWrite, GroupWrite};
 pub use self::handle::Cache;
-pub(crate) use self::handle::Shared;
 pub(crate) use self::load::load_of;
 pub use self::load::{Loaded, Stale};
 pub use self::push::Versioned;
@@ -37,3 +36,49 @@ pub use self::transaction::{Transaction, TransactionError};
 pub(crate) use self::warm_restart::resume_from;
 pub use self::warm_restart::{RestoreError, Restored};
 pub use self::write::{BeginWrite, Write, WriteError, Written};
+
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use arc_swap::ArcSwapOption;
+use weft_cache::Store;
+use weft_cache::flight::Flights;
+
+use self::config::Config;
+use self::push::Pushes;
+use crate::publish::{Membership, Publisher};
+use crate::registry::{Registry, Space};
+use crate::types::{Figure, Rules};
+
+/// What the handles of one cache share.
+pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
+    pub(crate) store: Store<V>,
+    /// How many [`Cache`]s there are. Others may share this for a moment: the loop, the housekeeper.
+    handles: AtomicUsize,
+    /// Released with the last handle, so that an abandoned load does not keep the peer in the mesh.
+    membership: Mutex<Option<Membership>>,
+    /// The settings that the cache was created with.
+    pub(crate) config: Config,
+    /// The state shared by the namespace's loading caches, while there are any.
+    pub(crate) loader: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    pub(crate) flights: Flights<V>,
+    pub(crate) space: Space,
+    registry: Arc<Registry>,
+    publisher: Publisher,
+    /// Where values travel with their changes.
+    pushes: Option<Pushes<V>>,
+    /// Shared with the store.
+    pub(crate) rules: Arc<Rules>,
+    /// When it was surely in the registry, in nanoseconds since the system's boot.
+    registered: OnceLock<u64>,
+    /// Whether other peers are asked for what is missing, and changes that are applied here and not queued yet, where they are.
+    pub(crate) loads_once: AtomicBool,
+    pub(crate) changing: AtomicUsize,
+    /// When it last dropped what other peers may have kept, in nanoseconds since the system's boot; 0 if it never did.
+    pub(crate) dropped_alone: AtomicU64,
+    /// What else is to be shown with its own.
+    figures: ArcSwapOption<Figures>,
+}
+
+type Figures = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;

@@ -2,7 +2,8 @@
 
 use weft_cache::Times;
 
-use super::handle::{Cache, Shared};
+use super::Shared;
+use super::handle::Cache;
 use crate::types::{Named, Policy, PolicyError};
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use weft_proto::id::KeyHash;
 use weft_proto::wire::push::PushRecord;
 
-use super::handle::Shared;
+use super::Shared;
 use crate::types::Codec;
 
 /// Bytes of values, with what each costs beside, that may wait to be read. What comes beyond it is not stored.

@@ -5,13 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use weft_cache::Ticket;
 use weft_proto::id::KeyHash;
 
-use super::handle::Shared;
+use super::Shared;
 use crate::publish::EntryOptions;
 use crate::registry::AnyCache as _;
 use crate::types::check_key;
-use weft_cache::Ticket;
 
 /// Bytes of a key that are remembered without taking memory for it: most keys are shorter.
 const KEY_INLINE: usize = 40;

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-use super::handle::{Cache, Shared};
+use super::Shared;
+use super::handle::Cache;
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Returns an iterator over clones of the entries whose keys start with `prefix`.

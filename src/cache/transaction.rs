@@ -7,12 +7,12 @@
 use std::fmt;
 
 use thiserror::Error;
+use weft_cache::{Change, Condition, Held, NotCommitted, Version};
+use weft_proto::limits::GROUP_KEYS_MAX;
 
 use super::group::check_group;
 use super::handle::Cache;
 use crate::types::{GroupKey, PublishError};
-use weft_cache::{Change, Condition, Held, NotCommitted, Version};
-use weft_proto::limits::GROUP_KEYS_MAX;
 
 /// An atomic, conditional update of several keys in a local cache.
 ///

@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 use tokio::sync::oneshot;
+use weft_cache::EntryMeta;
 use weft_proto::event::Marks;
 use weft_proto::id::{Boot, KeyHasher, Origin, PeerId, Seq};
 use weft_proto::limits::AWAY_MAX;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
-use super::handle::{Cache, Shared};
+use super::Shared;
+use super::handle::Cache;
 use crate::log;
 use crate::mailbox::Request;
 use crate::registry::{Resumption, State};
@@ -26,7 +28,6 @@ use crate::snapshot::{
     put_block,
 };
 use crate::types::Codec;
-use weft_cache::EntryMeta;
 
 const HEADER: u8 = 0;
 const ENTRIES: u8 = 1;

@@ -13,17 +13,18 @@ use std::fmt;
 use std::sync::Arc;
 
 use thiserror::Error;
+use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
 use weft_proto::limits::TAG_BYTES_MAX;
 use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
-use super::handle::{Cache, Shared};
+use super::Shared;
+use super::handle::Cache;
 use super::reservation::Begun;
 use crate::publish::{Call, EntryOptions, Outgoing, Place, Portion, Publishing, Room};
 use crate::registry::OwnChange;
 use crate::trace;
 use crate::types::{PublishError, check_key, check_reason};
-use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
 
 /// A request to begin a write, returned by [`Cache::begin_write`].
 ///

@@ -1,12 +1,13 @@
 //! The [`Loader`] trait and its request and result types.
 
-use crate::cache::{Answer, Load};
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+
+use crate::cache::{Answer, Load};
 
 /// Loads the values of a [`LoadingCache`](crate::LoadingCache) from their source.
 ///

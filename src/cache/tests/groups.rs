@@ -4,10 +4,10 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 
+use weft_cache::Version;
 use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 
 use super::*;
-use weft_cache::Version;
 
 /// Half of them write, half of them look.
 const THREADS: usize = 64;

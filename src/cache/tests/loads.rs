@@ -8,9 +8,9 @@ use std::task::Poll;
 
 use tokio::sync::{Barrier, oneshot};
 use tokio::task::{JoinHandle, yield_now};
+use weft_cache::flight::{LoadFailure, alone};
 
 use super::*;
-use weft_cache::flight::{LoadFailure, alone};
 
 type Loaded = Result<u64, LoadError<&'static str>>;
 

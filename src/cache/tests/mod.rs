@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use weft_cache::{Horizon, InvalidPattern};
 use weft_proto::id::{ClusterName, KeyHash, KeyHasher, Namespace};
 use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::shards::{ShardSet, Touched, shard_of};
@@ -15,7 +16,6 @@ use crate::ops::{Named, Target};
 use crate::publish::{Outgoing, PublishQueue, Publisher};
 use crate::registry::{AnyCache, Invalidation, Registry};
 use crate::*;
-use weft_cache::{Horizon, InvalidPattern};
 
 #[cfg(feature = "planted")]
 mod compat;

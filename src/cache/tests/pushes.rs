@@ -2,10 +2,10 @@
 
 use std::sync::mpsc;
 
+use weft_cache::sync::DECODES;
 use weft_proto::wire::push::PushRecord;
 
 use super::*;
-use weft_cache::sync::DECODES;
 
 type Names = Cache<Versioned<String>>;
 

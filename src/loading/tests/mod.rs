@@ -11,6 +11,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use weft_cache::{Horizon, TimeSource};
 use weft_proto::id::ClusterName;
 
 use super::*;
@@ -18,7 +19,6 @@ use crate::cache::CacheBuilder;
 use crate::publish::{EntryOptions, Publisher};
 use crate::registry::Registry;
 use crate::types::CacheError;
-use weft_cache::{Horizon, TimeSource};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Far longer than anything here takes; a test that waits this long has found a hang.
