@@ -1,206 +1,305 @@
-//! Holds the tree to the house's rules: who sees whom, sizes, heads of files, words.
+//! Checks the source tree's layer order and coding conventions: `cargo test -p weft-tidy`.
 //!
-//! Each rule is a function from a source to complaints. It is run over the whole tree, and over
-//! planted breaches, which it has to find. The tables below are the map of `docs/ARCHITECTURE.md`
-//! in a form that a machine can check: a new module gets a row here, with what it may see.
+//! The tables below are the machine-checked form of the module map in `docs/ARCHITECTURE.md`. Each
+//! lists the top-level modules of a package, lowest layer first, and a module may use only the ones
+//! before it. Deeper modules need no table, but siblings must not import each other in a cycle.
+//! Test code and documentation links are exempt.
+//!
+//! Clippy checks the remaining conventions; see the lint tables in the workspace's `Cargo.toml`.
 
-use std::path::Path;
-
-mod imports;
-mod planted;
-mod rules;
+mod conventions;
+mod graph;
+mod layers;
+mod self_test;
 mod source;
 
-use imports::{Module, Sees};
+use std::path::Path;
+use std::sync::LazyLock;
+
+use conventions::Ban;
+use conventions::Pattern::{Paths, Word};
+use graph::Graph;
+use layers::{Layer, layer};
 use source::Source;
 
-/// The core: lower never sees higher. Siblings of one level see each other only where they are
-/// plain vocabulary, or parts of one thing.
-const PROTO: &[Module] = &[
-    core("id", 0, true),
-    core("time", 0, true),
-    core("limits", 0, true),
-    core("error", 0, true),
-    core("range_set", 0, true),
-    core("shards", 0, true),
-    core("rng", 0, true),
-    core("key", 0, true),
-    core("clock", 1, false),
-    core("wire", 2, false),
-    core("member", 3, false),
-    core("stream", 3, false),
-    core("admit", 3, false),
-    core("spread", 4, false),
-    core("repair", 4, false),
-    core("horizon", 4, false),
-    core("event", 6, true),
-    core("node", 6, true),
-    // Sees everything, as a stranger does; nothing sees it.
-    core("hostile", 7, false),
-];
+fn library_layers() -> Vec<Layer> {
+    /// The caching logic, which the event loop and the simulator both drive.
+    const CORE: &[&str] = &[
+        "types",
+        "snapshot",
+        "publish",
+        "mailbox",
+        "rpc",
+        "registry",
+        "ops",
+        "cache",
+        "loading",
+        "replicated",
+    ];
+    const DRIVER: &[&str] = &["net", "directory", "view", "watch"];
+    let core_and = |modules: &[&'static str]| [CORE, modules].concat();
 
-const fn core(name: &'static str, level: u8, siblings: bool) -> Module {
-    Module { name, sees: Sees::Below { level, siblings }, closed: &[] }
+    let mut order = vec![
+        layer("text"),
+        layer("file"),
+        layer("log").only(&[]),
+        layer("trace").only(&["log"]),
+        layer("net").only(&["log"]),
+        layer("directory").only(&["log"]),
+        layer("view").only(&[]),
+        layer("watch").only(&[]),
+    ];
+    order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
+    order.extend([
+        layer("peer").only(&core_and(&["log", "trace"])),
+        layer("run").except(&["trace"]),
+        layer("mesh").except(&["text", "file", "trace", "peer"]),
+        layer("presets").only(&core_and(&["run", "mesh"])),
+        layer("region").only(&core_and(&["log", "view", "watch", "mesh"])),
+        layer("hostile").only(&core_and(&["directory", "region"])),
+        layer("sim").only(&core_and(&["watch", "peer", "region"])),
+        layer("compat").only(&core_and(&["view", "mesh", "sim"])),
+    ]);
+    order
 }
 
-const NO_PROTO: (&str, &str) = ("weft_proto", "it knows nothing of the protocol");
-const NO_TOKIO: (&str, &str) = ("tokio", "it runs on any thread, with or without a runtime");
-
-/// What the cache may not use of the core, and why.
-const CACHE_CLOSED: &[(&str, &str)] = &[
-    NO_TOKIO,
-    ("weft_proto::wire", "the cache knows the core's ids and clocks only"),
-    ("weft_proto::member", "the cache knows the core's ids and clocks only"),
-    ("weft_proto::stream", "the cache knows the core's ids and clocks only"),
-    ("weft_proto::spread", "the cache knows the core's ids and clocks only"),
-    ("weft_proto::repair", "the cache knows the core's ids and clocks only"),
-    ("weft_proto::horizon", "the cache knows the core's ids and clocks only"),
-    ("weft_proto::node", "the cache knows the core's ids and clocks only"),
-    ("weft_proto::event", "the cache knows the core's ids and clocks only"),
-];
-
-/// The library.
-const LIBRARY: &[Module] = &[
-    Module { name: "text", sees: Sees::Only(&[]), closed: &[NO_PROTO, NO_TOKIO] },
-    Module { name: "file", sees: Sees::Only(&["text"]), closed: &[NO_PROTO, NO_TOKIO] },
-    Module { name: "log", sees: Sees::Only(&[]), closed: &[NO_PROTO, NO_TOKIO] },
-    Module { name: "trace", sees: Sees::Only(&["log"]), closed: &[NO_TOKIO] },
-    Module { name: "net", sees: Sees::Only(&["log"]), closed: &[NO_PROTO] },
-    Module { name: "directory", sees: Sees::Only(&["log"]), closed: &[NO_PROTO] },
-    Module { name: "view", sees: Sees::Only(&[]), closed: &[] },
-    Module { name: "watch", sees: Sees::Only(&[]), closed: &[] },
-    Module { name: "coherence", sees: Sees::Only(&["file", "log", "text", "trace"]), closed: &[] },
-    Module { name: "peer", sees: Sees::Only(&["coherence", "log", "trace"]), closed: &[NO_TOKIO] },
-    Module {
-        name: "run",
-        sees: Sees::Only(&[
-            "coherence",
-            "directory",
-            "file",
-            "log",
-            "net",
-            "peer",
-            "text",
-            "view",
-            "watch",
-        ]),
-        closed: &[],
-    },
-    Module {
-        name: "mesh",
-        sees: Sees::Only(&["coherence", "directory", "log", "net", "run", "view", "watch"]),
-        closed: &[],
-    },
-    Module { name: "presets", sees: Sees::Only(&["coherence", "mesh"]), closed: &[NO_TOKIO] },
-    Module {
-        name: "region",
-        sees: Sees::Only(&["coherence", "log", "mesh", "view", "watch"]),
-        closed: &[],
-    },
-    Module {
-        name: "hostile",
-        sees: Sees::Only(&["coherence", "directory", "region"]),
-        closed: &[],
-    },
-    Module { name: "compat", sees: Sees::Only(&["coherence", "mesh", "sim", "view"]), closed: &[] },
-    // Drives the real core and cache, and nothing that waits.
-    Module {
-        name: "sim",
-        sees: Sees::Only(&["coherence", "compat", "peer", "region", "watch"]),
-        closed: &[NO_TOKIO],
-    },
-];
-
-/// The agent. To it the library is a dependency like others.
-const AGENT: &[Module] = &[
-    Module { name: "config", sees: Sees::Only(&["http", "telemetry"]), closed: &[NO_TOKIO] },
-    Module { name: "journal", sees: Sees::Only(&[]), closed: &[NO_PROTO, NO_TOKIO] },
-    Module { name: "telemetry", sees: Sees::Only(&[]), closed: &[] },
-    Module { name: "http", sees: Sees::Only(&["telemetry"]), closed: &[] },
-    Module { name: "admin", sees: Sees::Only(&["http"]), closed: &[] },
-    Module {
-        name: "cli",
-        sees: Sees::Only(&["config", "http", "journal", "telemetry"]),
-        closed: &[],
-    },
-    Module { name: "hostile", sees: Sees::Only(&["config", "http"]), closed: &[] },
-];
-
-/// The stores, and the caches over them.
-const STORE: &[Module] = &[
-    Module { name: "store", sees: Sees::Only(&[]), closed: &[NO_PROTO, NO_TOKIO] },
-    Module { name: "memory", sees: Sees::Only(&["store"]), closed: &[NO_PROTO] },
-    Module { name: "file", sees: Sees::Only(&["store"]), closed: &[NO_PROTO] },
-    Module { name: "redis", sees: Sees::Only(&["store"]), closed: &[NO_PROTO] },
-    Module { name: "sql", sees: Sees::Only(&["store"]), closed: &[NO_PROTO] },
-    Module { name: "suite", sees: Sees::Only(&["memory", "store"]), closed: &[NO_PROTO] },
-    Module { name: "calls", sees: Sees::Only(&["store"]), closed: &[NO_PROTO] },
-    Module { name: "follow", sees: Sees::Only(&["redis"]), closed: &[NO_PROTO] },
-    Module {
-        name: "presets",
-        sees: Sees::Only(&["cache", "redis", "sql"]),
-        closed: &[NO_PROTO, NO_TOKIO],
-    },
-    Module { name: "cache", sees: Sees::Only(&["calls", "memory", "store"]), closed: &[NO_PROTO] },
-];
-
-fn tree(folders: &[&str]) -> Vec<Source> {
-    let sources = source::read_tree(Path::new(env!("CARGO_MANIFEST_DIR")), folders);
-    assert!(sources.len() > 3, "found almost nothing under {folders:?}");
-    sources
+fn proto_layers() -> Vec<Layer> {
+    vec![
+        layer("limits"),
+        layer("error"),
+        layer("time"),
+        layer("id"),
+        layer("range_set"),
+        layer("shards"),
+        layer("rng"),
+        layer("key"),
+        layer("clock"),
+        layer("wire"),
+        // Three independent state machines.
+        layer("member"),
+        layer("stream").except(&["member"]),
+        layer("admit").except(&["member", "stream"]),
+        // Three more, built on those.
+        layer("spread"),
+        layer("repair").except(&["spread"]),
+        layer("horizon").except(&["spread", "repair"]),
+        layer("event"),
+        layer("node"),
+        layer("hostile"),
+    ]
 }
 
+fn cache_layers() -> Vec<Layer> {
+    let order = [
+        "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard", "counters",
+        "stats", "fence", "lease", "policy", "error", "entry", "settings", "store", "flight",
+    ];
+    order.map(layer).into()
+}
+
+fn agent_layers() -> Vec<Layer> {
+    vec![
+        layer("journal"),
+        layer("telemetry").only(&[]),
+        layer("http").only(&["telemetry"]),
+        layer("admin").only(&["http"]),
+        layer("config").only(&["telemetry", "http"]),
+        layer("cli").except(&["admin"]),
+        layer("hostile").only(&["http", "config"]),
+    ]
+}
+
+fn store_layers() -> Vec<Layer> {
+    vec![
+        layer("store"),
+        layer("memory"),
+        layer("file").only(&["store"]),
+        layer("redis").only(&["store"]),
+        layer("sql").only(&["store"]),
+        layer("suite").only(&["store", "memory"]),
+        layer("calls").only(&["store"]),
+        layer("follow").only(&["redis"]),
+        layer("cache").only(&["store", "memory", "calls"]),
+        layer("presets").only(&["redis", "sql", "cache"]),
+    ]
+}
+
+/// Every directory that is checked.
 const ALL: &[&str] =
-    &["src", "proto/src", "cache/src", "store/src", "agent/src", "sim/src", "bench/src", "tests"];
+    &["src", "proto", "cache", "store", "agent", "sim", "bench", "tests", "examples"];
 
-fn hold(sources: &[Source], rule: impl Fn(&Source) -> Vec<String>) {
-    let complaints: Vec<String> = sources.iter().flat_map(rule).collect();
-    let count = complaints.len();
-    assert!(complaints.is_empty(), "{count} to tidy up:\n{}", complaints.join("\n"));
+const BANS: &[Ban] = &[
+    Ban {
+        pattern: Paths(&["weft_proto"]),
+        within: &[
+            "src/text",
+            "src/file",
+            "src/log",
+            "src/net",
+            "src/directory",
+            "agent/src/journal",
+            "store/src",
+        ],
+        except: &[],
+        reason: "this module is independent of the protocol",
+    },
+    Ban {
+        pattern: Paths(&[
+            "weft_proto::wire",
+            "weft_proto::member",
+            "weft_proto::stream",
+            "weft_proto::spread",
+            "weft_proto::repair",
+            "weft_proto::horizon",
+            "weft_proto::node",
+            "weft_proto::event",
+        ]),
+        within: &["cache/src"],
+        except: &[],
+        reason: "the cache uses only the protocol's identifiers and clocks",
+    },
+    Ban {
+        pattern: Paths(&["tokio"]),
+        within: &[
+            "src/text",
+            "src/file",
+            "src/log",
+            "src/trace",
+            "src/peer",
+            "src/presets",
+            "src/sim",
+            "cache/src",
+            "agent/src/config",
+            "agent/src/journal",
+            "store/src/store",
+            "store/src/presets",
+        ],
+        // These use `oneshot` channels, which need no runtime.
+        except: &["src/peer/ack_waits", "src/peer/requests"],
+        reason: "this module must work on any thread, with or without a runtime",
+    },
+    Ban {
+        pattern: Paths(&["thread::sleep"]),
+        within: &["src", "proto/src", "cache/src", "agent/src"],
+        // Commands may pace their output or poll an agent.
+        except: &["agent/src/cli"],
+        reason: "wait for a condition, with a deadline",
+    },
+    Ban {
+        pattern: Paths(&["tracing"]),
+        within: &["src"],
+        except: &["src/log"],
+        reason: "a subscriber is application code and may block; use the macros in src/log.rs",
+    },
+    Ban {
+        pattern: Word("unbounded_channel"),
+        within: ALL,
+        except: &[],
+        reason: "queues must be bounded by a named limit",
+    },
+    Ban {
+        pattern: Word("unsafe"),
+        within: &["src", "proto/src", "cache/src", "agent/src", "sim/src"],
+        except: &["cache/src/raw", "src/net/sys"],
+        reason: "unsafe code belongs in cache/src/raw or src/net/sys",
+    },
+    Ban {
+        pattern: Paths(&["HashMap", "HashSet"]),
+        within: &["proto/src"],
+        except: &[],
+        reason: "iteration order is not deterministic; use a B-tree or a sorted Vec",
+    },
+    Ban {
+        pattern: Paths(&["std::time::Instant", "SystemTime"]),
+        within: &["proto/src"],
+        except: &[],
+        reason: "take the time as a parameter, using the types in weft_proto::time",
+    },
+    Ban {
+        pattern: Paths(&["std::net::UdpSocket", "std::thread"]),
+        within: &["proto/src"],
+        except: &[],
+        reason: "the protocol does no I/O and starts no threads",
+    },
+    Ban {
+        pattern: Word("tokio"),
+        within: &["proto/src"],
+        except: &[],
+        reason: "the protocol is driven by its caller and needs no runtime",
+    },
+];
+
+static SOURCES: LazyLock<Vec<Source>> =
+    LazyLock::new(|| source::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), ALL));
+
+#[track_caller]
+fn assert_none(violations: impl IntoIterator<Item = String>) {
+    let violations: Vec<String> = violations.into_iter().collect();
+    assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
+}
+
+#[track_caller]
+fn assert_layered(root: &str, order: &[Layer]) {
+    let graph = Graph::new(&SOURCES, root);
+    assert!(!graph.edges.is_empty(), "no imports found under {root}");
+    assert_none([layers::check_order(&graph, order), layers::check_cycles(&graph)].concat());
 }
 
 #[test]
-fn the_core_points_down() {
-    hold(&tree(&["proto/src"]), |source| imports::check(source, "proto/src", PROTO));
+fn library_is_layered() {
+    assert_layered("src", &library_layers());
 }
 
 #[test]
-fn the_library_points_down() {
-    hold(&tree(&["src"]), |source| imports::check(source, "src", LIBRARY));
+fn proto_is_layered() {
+    assert_layered("proto/src", &proto_layers());
 }
 
 #[test]
-fn the_cache_knows_no_mesh() {
-    hold(&tree(&["cache/src"]), |source| imports::closed(source, "cache", CACHE_CLOSED));
+fn cache_is_layered() {
+    assert_layered("cache/src", &cache_layers());
 }
 
 #[test]
-fn the_agent_points_down() {
-    hold(&tree(&["agent/src"]), |source| imports::check(source, "agent/src", AGENT));
+fn agent_is_layered() {
+    assert_layered("agent/src", &agent_layers());
 }
 
 #[test]
-fn the_stores_point_down() {
-    hold(&tree(&["store/src"]), |source| imports::check(source, "store/src", STORE));
+fn store_is_layered() {
+    assert_layered("store/src", &store_layers());
 }
 
 #[test]
-fn files_say_what_they_are_for() {
-    hold(&tree(ALL), rules::head);
+fn tools_have_no_import_cycles() {
+    let graphs = ["sim/src", "bench/src"].map(|root| Graph::new(&SOURCES, root));
+    assert_none(graphs.iter().flat_map(layers::check_cycles));
 }
 
 #[test]
-fn files_are_short() {
-    hold(&tree(ALL), rules::file_length);
+fn files_start_with_a_header() {
+    assert_none(SOURCES.iter().flat_map(conventions::check_header));
 }
 
 #[test]
-fn functions_are_short() {
-    hold(&tree(ALL), rules::function_length);
+fn lints_are_expected_rather_than_allowed() {
+    assert_none(SOURCES.iter().flat_map(conventions::check_inner_allows));
 }
 
 #[test]
-fn banned_words_are_absent() {
-    // The rules' own files hold the words as data, in strings, which are not looked into.
-    hold(&tree(ALL), rules::banned);
+fn crate_root_is_not_glob_imported() {
+    assert_none(SOURCES.iter().flat_map(conventions::check_root_globs));
+}
+
+#[test]
+fn banned_paths_are_not_used() {
+    assert_none(BANS.iter().flat_map(|ban| SOURCES.iter().flat_map(|source| ban.check(source))));
+}
+
+/// Renaming a module must not silently lift its bans.
+#[test]
+fn bans_name_existing_directories() {
+    let directories = BANS.iter().flat_map(|ban| ban.within.iter().chain(ban.except));
+    let missing = directories.filter(|path| !SOURCES.iter().any(|source| source.is_under(path)));
+    assert_none(missing.map(|path| format!("{path} has no Rust files; update `BANS`")));
 }

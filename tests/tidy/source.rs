@@ -1,212 +1,300 @@
-//! Source files as the tidy rules see them.
-//!
-//! In: a path and a text. Out: the code alone, with comments and the contents of literals blanked,
-//! once with and once without the parts that only tests compile. Lines keep their numbers, so a
-//! rule can say where. This is a scanner, not a parser: it knows enough of Rust's tokens to tell
-//! code from text, and finds items by matching braces.
+//! Parses source files and extracts the names that they define, import and mention.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// A file of this repository.
+use proc_macro2::{Ident, TokenStream, TokenTree};
+use syn::punctuated::Punctuated;
+use syn::visit::{self, Visit};
+use syn::{AttrStyle, Attribute, Item, Meta, Token, UseTree};
+
+/// The segments of a path, such as `["crate", "net", "Socket"]`.
+pub(crate) type Segments = Vec<String>;
+
+/// A parsed file. Only `text`, `identifiers` and `inner_allows` cover test code.
+#[derive(Default)]
 pub(crate) struct Source {
-    /// From the repository's root, with `/` on every system.
+    /// Path from the repository root, with `/` as the separator on every platform.
     pub(crate) path: String,
     pub(crate) text: String,
-    /// Comments, strings and characters blanked.
-    pub(crate) code: String,
-    /// `code`, and items under `#[cfg(test)]` blanked too.
-    pub(crate) shipped: String,
+    /// Every identifier and keyword, with its line.
+    pub(crate) identifiers: Vec<(String, usize)>,
+    /// Lines of `#![allow(..)]` attributes.
+    pub(crate) inner_allows: Vec<usize>,
+    pub(crate) references: Vec<Reference>,
+    pub(crate) definitions: Vec<Definition>,
+    /// Names of the `#[cfg(test)]` modules that this file declares.
+    test_modules: Vec<String>,
+}
+
+/// A path in a `use` declaration, in code or in the arguments of a macro.
+pub(crate) struct Reference {
+    /// The inline modules that enclose the path.
+    pub(crate) scope: Segments,
+    pub(crate) segments: Segments,
+    /// The name that a `use` declaration binds, or `*` for a glob.
+    pub(crate) binding: Option<String>,
+    /// Whether the path is inside a block, where an import is invisible to other modules.
+    pub(crate) in_block: bool,
+    pub(crate) line: usize,
+}
+
+/// A named item at module level.
+pub(crate) struct Definition {
+    /// The inline modules that enclose the item.
+    pub(crate) scope: Segments,
+    pub(crate) name: String,
+    pub(crate) is_module: bool,
+}
+
+/// Reads and parses every Rust file under `directories`, which are relative to `root`.
+pub(crate) fn read(root: &Path, directories: &[&str]) -> Vec<Source> {
+    let mut pending: Vec<String> = directories.iter().map(ToString::to_string).collect();
+    let mut files = Vec::new();
+    while let Some(path) = pending.pop() {
+        let absolute = root.join(&path);
+        if absolute.is_dir() && !path.ends_with("/target") {
+            for entry in fs::read_dir(absolute).unwrap() {
+                pending.push(format!("{path}/{}", entry.unwrap().file_name().to_string_lossy()));
+            }
+        } else if path.ends_with(".rs") {
+            files.push((path, fs::read_to_string(absolute).unwrap()));
+        }
+    }
+    files.sort();
+    parse(&files)
+}
+
+/// Parses files given as pairs of path and text.
+pub(crate) fn parse(files: &[(impl AsRef<str>, impl AsRef<str>)]) -> Vec<Source> {
+    let mut sources: Vec<_> =
+        files.iter().map(|(path, text)| Source::parse(path.as_ref(), text.as_ref())).collect();
+    let test_modules: Vec<String> = sources
+        .iter()
+        .flat_map(|file| file.test_modules.iter().map(|name| format!("{}/{name}", file.module())))
+        .collect();
+    for source in &mut sources {
+        let in_test_directory =
+            source.module().split('/').any(|part| part == "tests" || part == "benches");
+        if in_test_directory || test_modules.iter().any(|module| source.is_under(module)) {
+            source.references.clear();
+            source.definitions.clear();
+        }
+    }
+    sources
 }
 
 impl Source {
-    pub(crate) fn new(path: impl Into<String>, text: impl Into<String>) -> Self {
-        let (path, text) = (path.into(), text.into());
-        let code = blank_text(&text);
-        let shipped = if is_test_file(&path) { blank(&code) } else { blank_tests(&code) };
-        Self { path, text, code, shipped }
+    fn parse(path: &str, text: &str) -> Self {
+        let file = syn::parse_file(text)
+            .unwrap_or_else(|error| panic!("{path}:{}: {error}", error.span().start().line));
+        let mut source = Self { path: path.into(), text: text.into(), ..Self::default() };
+        source.scan_tokens(text.parse().unwrap());
+        AllowFinder(&mut source.inner_allows).visit_file(&file);
+        if !is_test_only(&file.attrs) {
+            Collector { source: &mut source, scope: Vec::new(), in_block: false }.visit_file(&file);
+        }
+        source
     }
 
-    /// Lines that are compiled into what is shipped, not counting comments and blank lines.
-    pub(crate) fn shipped_lines(&self) -> usize {
-        self.shipped.lines().filter(|line| !line.trim().is_empty()).count()
+    /// Returns the directory of the file's submodules: `src/a` for `src/a.rs` and `src/a/mod.rs`.
+    pub(crate) fn module(&self) -> &str {
+        let suffixes = ["/mod.rs", "/lib.rs", "/main.rs", ".rs"];
+        suffixes.iter().find_map(|suffix| self.path.strip_suffix(suffix)).unwrap()
     }
-}
 
-/// Files under these folders, in order.
-pub(crate) fn read_tree(root: &Path, folders: &[&str]) -> Vec<Source> {
-    let mut paths = Vec::new();
-    for folder in folders {
-        collect(&root.join(folder), &mut paths);
+    /// Returns whether the file belongs to `directory`, or to the module of that name.
+    pub(crate) fn is_under(&self, directory: &str) -> bool {
+        Path::new(self.module()).starts_with(directory)
     }
-    paths.sort();
-    let relative = |path: &Path| {
-        let relative = path.strip_prefix(root).expect("invariant: found under the root");
-        relative.to_string_lossy().replace('\\', "/")
-    };
-    let read = |path: &PathBuf| {
-        let text = fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        Source::new(relative(path), text)
-    };
-    paths.iter().map(read).collect()
-}
 
-fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
-    let entries = fs::read_dir(folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
-    for entry in entries {
-        let path = entry.expect("a readable directory").path();
-        if path.is_dir() {
-            collect(&path, paths);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            paths.push(path);
+    fn scan_tokens(&mut self, tokens: TokenStream) {
+        for token in tokens {
+            match token {
+                TokenTree::Ident(ident) => self.identifiers.push((ident.to_string(), line(&ident))),
+                TokenTree::Group(group) => self.scan_tokens(group.stream()),
+                _ => {}
+            }
         }
     }
 }
 
-/// Files that only tests compile: `tests.rs` beside the code, and everything in a `tests` folder.
-fn is_test_file(path: &str) -> bool {
-    path.split('/').any(|part| part == "tests" || part == "tests.rs" || part == "benches")
+/// Finds `#![allow(..)]`, which Clippy's `allow_attributes` lint ignores.
+struct AllowFinder<'a>(&'a mut Vec<usize>);
+
+impl Visit<'_> for AllowFinder<'_> {
+    fn visit_attribute(&mut self, attribute: &Attribute) {
+        if matches!(attribute.style, AttrStyle::Inner(_)) && attribute.path().is_ident("allow") {
+            self.0.push(attribute.pound_token.span.start().line);
+        }
+    }
 }
 
-/// The line of a byte, from 1.
-pub(crate) fn line_at(code: &str, at: usize) -> usize {
-    code[..at].matches('\n').count() + 1
+/// Collects the references and definitions outside test code.
+struct Collector<'a> {
+    source: &'a mut Source,
+    scope: Segments,
+    in_block: bool,
 }
 
-pub(crate) fn is_word(c: char) -> bool {
-    c.is_alphanumeric() || c == '_'
-}
+impl Collector<'_> {
+    fn add_reference(&mut self, segments: Segments, binding: Option<String>, line: usize) {
+        let (scope, in_block) = (self.scope.clone(), self.in_block);
+        self.source.references.push(Reference { scope, segments, binding, in_block, line });
+    }
 
-/// Places where `needle` stands by itself, not as a part of a longer word.
-pub(crate) fn find_words<'a>(
-    code: &'a str,
-    needle: &'a str,
-) -> impl Iterator<Item = usize> + use<'a> {
-    code.match_indices(needle).map(|(at, _)| at).filter(move |&at| {
-        let before = code[..at].chars().next_back();
-        let after = code[at + needle.len()..].chars().next();
-        let glued = |edge: Option<char>, neighbour: Option<char>| {
-            edge.is_some_and(is_word) && neighbour.is_some_and(is_word)
+    /// Adds one reference for each leaf of a `use` tree.
+    fn add_imports(&mut self, mut path: Segments, tree: &UseTree) {
+        let (leaf, alias) = match tree {
+            UseTree::Path(parent) => {
+                path.push(parent.ident.to_string());
+                return self.add_imports(path, &parent.tree);
+            }
+            UseTree::Group(group) => {
+                return group.items.iter().for_each(|tree| self.add_imports(path.clone(), tree));
+            }
+            UseTree::Glob(glob) => {
+                let line = glob.star_token.span.start().line;
+                return self.add_reference(path, Some("*".into()), line);
+            }
+            UseTree::Name(name) => (&name.ident, None),
+            UseTree::Rename(rename) => (&rename.ident, Some(rename.rename.to_string())),
         };
-        !glued(needle.chars().next(), before) && !glued(needle.chars().next_back(), after)
-    })
-}
-
-/// Where the block that opens at `open` ends (after its brace).
-pub(crate) fn block_end(code: &str, open: usize) -> usize {
-    let mut depth = 0_usize;
-    for (at, c) in code[open..].char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' => depth -= 1,
-            _ => {}
+        if leaf != "self" {
+            path.push(leaf.to_string());
         }
-        if depth == 0 {
-            return open + at + 1;
-        }
+        let binding = alias.or_else(|| path.last().cloned());
+        self.add_reference(path, binding, line(leaf));
     }
-    code.len()
-}
 
-fn blank(text: &str) -> String {
-    text.chars().map(|c| if c == '\n' { '\n' } else { ' ' }).collect()
-}
-
-/// Blanks items under `#[cfg(test)]` and `#[cfg(all(test, ...))]`.
-fn blank_tests(code: &str) -> String {
-    let mut out = code.to_owned();
-    for attribute in ["#[cfg(test)]", "#[cfg(all(test"] {
-        while let Some(start) = out.find(attribute) {
-            // The item ends with its block, or with a semicolon when it has none.
-            let body = out[start..].find(['{', ';']).map_or(out.len(), |at| start + at);
-            let end = if out[body..].starts_with('{') { block_end(&out, body) } else { body + 1 };
-            let end = end.min(out.len());
-            out.replace_range(start..end, &blank(&out[start..end]));
-        }
-    }
-    out
-}
-
-/// Blanks comments, and what is inside of string and character literals.
-fn blank_text(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(c) = rest.chars().next() {
-        let after_word = out.chars().next_back().is_some_and(is_word);
-        let skipped = if rest.starts_with("//") {
-            rest.find('\n').unwrap_or(rest.len())
-        } else if rest.starts_with("/*") {
-            comment_len(rest)
-        } else if let Some(len) = raw_string_len(rest).filter(|_| !after_word) {
-            len
-        } else if c == '"' {
-            string_len(rest)
-        } else if let Some(len) = (c == '\'').then(|| char_len(rest)).flatten() {
-            len
-        } else {
-            out.push(c);
-            rest = &rest[c.len_utf8()..];
-            continue;
-        };
-        // Blanks count in bytes, so that places in the text and in the code agree.
-        out.extend(rest[..skipped].bytes().map(|b| if b == b'\n' { '\n' } else { ' ' }));
-        rest = &rest[skipped..];
-    }
-    out
-}
-
-fn comment_len(text: &str) -> usize {
-    let (mut depth, mut at) = (0_usize, 0);
-    loop {
-        let rest = &text[at..];
-        if rest.starts_with("/*") {
-            (depth, at) = (depth + 1, at + 2);
-        } else if rest.starts_with("*/") {
-            (depth, at) = (depth - 1, at + 2);
-        } else if let Some(c) = rest.chars().next() {
-            at += c.len_utf8();
-        } else {
-            return text.len();
-        }
-        if depth == 0 {
-            return at;
+    /// Adds every `a::b::c` sequence in tokens whose grammar is unknown.
+    fn add_token_paths(&mut self, tokens: TokenStream) {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        let mut rest = &tokens[..];
+        while let [first, tail @ ..] = rest {
+            rest = tail;
+            match first {
+                TokenTree::Group(group) => self.add_token_paths(group.stream()),
+                TokenTree::Ident(ident) => {
+                    let mut segments = vec![ident.to_string()];
+                    while let [TokenTree::Punct(a), TokenTree::Punct(b), next, tail @ ..] = rest
+                        && (a.as_char(), b.as_char()) == (':', ':')
+                    {
+                        match next {
+                            TokenTree::Ident(next) => segments.push(next.to_string()),
+                            TokenTree::Group(group) => {
+                                if let Ok(tree) = syn::parse_str(&group.to_string()) {
+                                    let start = self.source.references.len();
+                                    self.add_imports(segments.clone(), &tree);
+                                    for import in &mut self.source.references[start..] {
+                                        import.line = line(ident);
+                                    }
+                                }
+                            }
+                            _ => break,
+                        }
+                        rest = tail;
+                    }
+                    self.add_reference(segments, None, line(ident));
+                }
+                _ => {}
+            }
         }
     }
 }
 
-fn string_len(text: &str) -> usize {
-    let mut escaped = false;
-    for (at, c) in text.char_indices().skip(1) {
-        match c {
-            _ if escaped => escaped = false,
-            '\\' => escaped = true,
-            '"' => return at + 1,
-            _ => {}
+impl Visit<'_> for Collector<'_> {
+    fn visit_item(&mut self, item: &Item) {
+        let (attributes, name) = attributes_and_name(item);
+        let is_module = matches!(item, Item::Mod(_));
+        let name = name.map(Ident::to_string);
+        if is_test_only(attributes) {
+            self.source.test_modules.extend(name.filter(|_| is_module));
+            return;
+        }
+        if let Some(name) = name.filter(|_| !self.in_block) {
+            self.source.definitions.push(Definition { scope: self.scope.clone(), name, is_module });
+        }
+        visit::visit_item(self, item);
+    }
+
+    fn visit_item_mod(&mut self, module: &syn::ItemMod) {
+        self.scope.push(module.ident.to_string());
+        visit::visit_item_mod(self, module);
+        self.scope.pop();
+    }
+
+    fn visit_item_use(&mut self, item: &syn::ItemUse) {
+        self.add_imports(Vec::new(), &item.tree);
+    }
+
+    fn visit_impl_item_fn(&mut self, function: &syn::ImplItemFn) {
+        if !is_test_only(&function.attrs) {
+            visit::visit_impl_item_fn(self, function);
         }
     }
-    text.len()
-}
 
-/// `r"…"`, `r#"…"#`, `br"…"` and so on.
-fn raw_string_len(text: &str) -> Option<usize> {
-    let body = text.strip_prefix('b').or_else(|| text.strip_prefix('c')).unwrap_or(text);
-    let body = body.strip_prefix('r')?;
-    let hashes = body.len() - body.trim_start_matches('#').len();
-    let body = body[hashes..].strip_prefix('"')?;
-    let close = format!("\"{}", "#".repeat(hashes));
-    let head = text.len() - body.len();
-    Some(body.find(&close).map_or(text.len(), |at| head + at + close.len()))
-}
-
-/// A character literal; `None` for a lifetime.
-fn char_len(text: &str) -> Option<usize> {
-    let mut chars = text.char_indices().skip(1);
-    let (_, first) = chars.next()?;
-    if first == '\\' {
-        // The escaped character may be a quote itself; the end comes after it.
-        chars.next()?;
-        return chars.find(|&(_, c)| c == '\'').map(|(at, _)| at + 1);
+    fn visit_field(&mut self, field: &syn::Field) {
+        if !is_test_only(&field.attrs) {
+            visit::visit_field(self, field);
+        }
     }
-    let (at, second) = chars.next()?;
-    (second == '\'').then_some(at + 1)
+
+    fn visit_block(&mut self, block: &syn::Block) {
+        let outer = std::mem::replace(&mut self.in_block, true);
+        visit::visit_block(self, block);
+        self.in_block = outer;
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        let segments = path.segments.iter().map(|segment| segment.ident.to_string()).collect();
+        self.add_reference(segments, None, line(&path.segments[0].ident));
+        visit::visit_path(self, path);
+    }
+
+    fn visit_macro(&mut self, invocation: &syn::Macro) {
+        self.visit_path(&invocation.path);
+        self.add_token_paths(invocation.tokens.clone());
+    }
+
+    fn visit_meta_list(&mut self, list: &syn::MetaList) {
+        self.visit_path(&list.path);
+        self.add_token_paths(list.tokens.clone());
+    }
+}
+
+fn attributes_and_name(item: &Item) -> (&[Attribute], Option<&Ident>) {
+    match item {
+        Item::Const(item) => (&item.attrs, Some(&item.ident)),
+        Item::Enum(item) => (&item.attrs, Some(&item.ident)),
+        Item::Fn(item) => (&item.attrs, Some(&item.sig.ident)),
+        Item::Impl(item) => (&item.attrs, None),
+        Item::Macro(item) => (&item.attrs, item.ident.as_ref()),
+        Item::Mod(item) => (&item.attrs, Some(&item.ident)),
+        Item::Static(item) => (&item.attrs, Some(&item.ident)),
+        Item::Struct(item) => (&item.attrs, Some(&item.ident)),
+        Item::Trait(item) => (&item.attrs, Some(&item.ident)),
+        Item::Type(item) => (&item.attrs, Some(&item.ident)),
+        Item::Union(item) => (&item.attrs, Some(&item.ident)),
+        Item::Use(item) => (&item.attrs, None),
+        _ => (&[], None),
+    }
+}
+
+/// Returns whether the attributes include `cfg(test)` or `cfg(all(test, ..))`.
+fn is_test_only(attributes: &[Attribute]) -> bool {
+    fn requires_test(meta: &Meta) -> bool {
+        match meta {
+            Meta::Path(path) => path.is_ident("test"),
+            Meta::List(list) if list.path.is_ident("cfg") || list.path.is_ident("all") => list
+                .parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated)
+                .is_ok_and(|conditions| conditions.iter().any(requires_test)),
+            _ => false,
+        }
+    }
+    attributes.iter().any(|attribute| requires_test(&attribute.meta))
+}
+
+fn line(ident: &Ident) -> usize {
+    ident.span().start().line
 }
