@@ -43,12 +43,6 @@ impl Failure {
     pub(super) fn new(code: u8, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
-
-    /// Prints the message to stderr and returns the exit code.
-    pub(super) fn report(self) -> ExitCode {
-        super::output::diagnostic(&format!("weft: {}", self.message));
-        code(self.code)
-    }
 }
 
 impl From<crate::config::ConfigError> for Failure {

@@ -115,8 +115,14 @@ pub fn main() -> ExitCode {
     };
     match run(cli.command) {
         Ok(code) => code,
-        Err(failure) => failure.report(),
+        Err(failure) => report(&failure),
     }
+}
+
+/// Prints a failure to stderr and returns its exit code.
+fn report(failure: &Failure) -> ExitCode {
+    output::diagnostic(&format!("weft: {}", failure.message));
+    exit::code(failure.code)
 }
 
 /// Handles a clap error. Help and version go to stdout with exit code 0. A usage error is reported
@@ -124,7 +130,7 @@ pub fn main() -> ExitCode {
 fn refuse(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if error.use_stderr() && error.kind() != DisplayHelpOnMissingArgumentOrSubcommand {
-        return Failure::new(exit::USAGE, one_line(&error.render().to_string())).report();
+        return report(&Failure::new(exit::USAGE, one_line(&error.render().to_string())));
     }
     // A closed pipe is not an error.
     drop(error.print());
