@@ -54,7 +54,7 @@ enum KeysCommand {
     #[command(after_long_help = example("weft keys list"))]
     List {
         #[command(flatten)]
-        asked: Asked,
+        connection: Asked,
     },
     /// Add keys to an agent's keyring, skipping those it already has.
     #[command(after_long_help = example("weft keys add new.key"))]
@@ -62,7 +62,7 @@ enum KeysCommand {
         /// Key file with one key per line, or `-` for stdin
         file: PathBuf,
         #[command(flatten)]
-        asked: Asked,
+        connection: Asked,
     },
     /// Encrypt outgoing packets with a key; fails unless every live peer has it.
     #[command(after_long_help = example("weft keys use 127547f7"))]
@@ -70,7 +70,7 @@ enum KeysCommand {
         /// Key ID, as shown by `weft keys list`
         id: String,
         #[command(flatten)]
-        asked: Asked,
+        connection: Asked,
     },
     /// Remove a key from an agent's keyring; fails if a live peer still uses it.
     #[command(after_long_help = example("weft keys drop 0a1b2c3d"))]
@@ -78,7 +78,7 @@ enum KeysCommand {
         /// Key ID, as shown by `weft keys list`
         id: String,
         #[command(flatten)]
-        asked: Asked,
+        connection: Asked,
     },
 }
 
@@ -95,25 +95,25 @@ pub(super) fn run(args: &KeysArgs) -> Result<ExitCode, Failure> {
             eprintln!("the key's id is {}", key.id());
             Ok(code)
         }
-        KeysCommand::List { asked } => {
-            client(asked)?.get("/v1/keys")?.print(asked.client.output, table)?;
+        KeysCommand::List { connection } => {
+            client(connection)?.get("/v1/keys")?.print(connection.client.output, table)?;
             Ok(ExitCode::SUCCESS)
         }
-        KeysCommand::Add { file, asked } => add(file, asked),
-        KeysCommand::Use { id, asked } => change("use", id, asked),
-        KeysCommand::Drop { id, asked } => change("drop", id, asked),
+        KeysCommand::Add { file, connection } => add(file, connection),
+        KeysCommand::Use { id, connection } => change("use", id, connection),
+        KeysCommand::Drop { id, connection } => change("drop", id, connection),
     }
 }
 
-fn client(asked: &Asked) -> Result<Client, Failure> {
-    Client::new(&asked.client, asked.timeout.timeout.max(2 * PEERS_ANSWER))
+fn client(connection: &Asked) -> Result<Client, Failure> {
+    Client::new(&connection.client, connection.timeout.timeout.max(2 * PEERS_ANSWER))
 }
 
-fn add(file: &Path, asked: &Asked) -> Result<ExitCode, Failure> {
+fn add(file: &Path, connection: &Asked) -> Result<ExitCode, Failure> {
     let problem = |problem| Failure::new(CONFIG, format!("{}: {problem}", secret_file_name(file)));
     let secret = if file == Path::new("-") { read_input() } else { read_secret(file) };
     let keys = secret.and_then(|secret| parse_keys(secret.text())).map_err(problem)?;
-    let agent = client(asked)?;
+    let agent = client(connection)?;
     let mut answer = agent.get("/v1/keys")?;
     for key in &keys {
         let known = answer.read::<KeysDocument>()?.keys;
@@ -121,7 +121,7 @@ fn add(file: &Path, asked: &Asked) -> Result<ExitCode, Failure> {
             answer = agent.post("/v1/keys/add", &request(key))?;
         }
     }
-    answer.print(asked.client.output, table)?;
+    answer.print(connection.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -133,14 +133,14 @@ fn read_input() -> Result<Secret, String> {
     Secret::read(std::io::stdin(), INPUT_BYTES_MAX)
 }
 
-fn change(what: &str, id: &str, asked: &Asked) -> Result<ExitCode, Failure> {
+fn change(what: &str, id: &str, connection: &Asked) -> Result<ExitCode, Failure> {
     // The agent's error would repeat a key that was given in place of its ID.
     if may_be_secret(id) {
         return Err(Failure::new(USAGE, "expected a key ID, as shown by `weft keys list`"));
     }
     let request = KeyIdRequest { id: trim(id).to_owned() };
-    let answer = client(asked)?.post(&format!("/v1/keys/{what}"), &request)?;
-    answer.print(asked.client.output, table)?;
+    let answer = client(connection)?.post(&format!("/v1/keys/{what}"), &request)?;
+    answer.print(connection.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 

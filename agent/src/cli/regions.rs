@@ -26,7 +26,7 @@ use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest
 ))]
 pub(super) struct RegionsArgs {
     #[command(flatten)]
-    asked: Asked,
+    connection: Asked,
 }
 
 /// Pause, resume or resync the link from another region.
@@ -47,7 +47,7 @@ pub(super) struct LinkArgs {
     /// Name of the other region
     region: String,
     #[command(flatten)]
-    asked: Asked,
+    connection: Asked,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -72,31 +72,33 @@ pub(super) struct WhyArgs {
     /// Key to look up
     key: String,
     #[command(flatten)]
-    asked: Asked,
+    connection: Asked,
 }
 
-pub(super) fn list(RegionsArgs { asked }: &RegionsArgs) -> Result<ExitCode, Failure> {
-    asked.client()?.get("/v1/regions")?.print(asked.client.output, table)?;
+pub(super) fn list(RegionsArgs { connection }: &RegionsArgs) -> Result<ExitCode, Failure> {
+    connection.client()?.get("/v1/regions")?.print(connection.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn link(LinkArgs { action, region, asked }: &LinkArgs) -> Result<ExitCode, Failure> {
-    let (client, region, paused) = (asked.client()?, region.clone(), *action == Action::Pause);
+pub(super) fn link(
+    LinkArgs { action, region, connection }: &LinkArgs,
+) -> Result<ExitCode, Failure> {
+    let (client, region, paused) = (connection.client()?, region.clone(), *action == Action::Pause);
     let answer = match action {
         Action::Resync => client.post("/v1/regions/resync", &ResyncRequest { region }),
         Action::Pause | Action::Resume => {
             client.post("/v1/regions/pause", &PauseRequest { region, paused })
         }
     };
-    answer?.print(asked.client.output, table)?;
+    answer?.print(connection.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn why(WhyArgs { namespace, key, asked }: &WhyArgs) -> Result<ExitCode, Failure> {
+pub(super) fn why(WhyArgs { namespace, key, connection }: &WhyArgs) -> Result<ExitCode, Failure> {
     let target = Target::new("/v1/why").param("namespace", namespace.name()).key("key", &**key)?;
-    let answer = asked.client()?.get(target.as_str())?;
+    let answer = connection.client()?.get(target.as_str())?;
     namespace.warn_if_default();
-    answer.print(asked.client.output, |WhyAnswer { why, regions, .. }: &WhyAnswer| {
+    answer.print(connection.client.output, |WhyAnswer { why, regions, .. }: &WhyAnswer| {
         let why = printable(why);
         if regions.is_empty() {
             format!("not forwarded to any known region: {why}\n")

@@ -22,7 +22,7 @@ struct Place {
     #[arg(short, long, value_name = "NAME", value_parser = namespace::parse_one)]
     namespace: String,
     #[command(flatten)]
-    asked: Asked,
+    connection: Asked,
 }
 
 impl Place {
@@ -31,7 +31,7 @@ impl Place {
     }
 
     fn is_for_people(&self) -> bool {
-        self.asked.client.output == Format::Table
+        self.connection.client.output == Format::Table
     }
 }
 
@@ -43,7 +43,7 @@ impl Place {
 #[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n pictures logo --raw > logo.png\n\n{EXIT_CODES_HELP}"))]
 pub(super) struct GetArgs {
     #[command(flatten)]
-    place: Place,
+    replica: Place,
     /// Key to read
     #[arg(value_name = "KEY")]
     key: String,
@@ -53,10 +53,10 @@ pub(super) struct GetArgs {
 }
 
 pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
-    let target = args.place.target("/v1/values").key("key", &*args.key)?;
-    let answer = args.place.asked.client()?.get(target.as_str())?;
+    let target = args.replica.target("/v1/values").key("key", &*args.key)?;
+    let answer = args.replica.connection.client()?.get(target.as_str())?;
     let found: ValueAnswer = answer.read()?;
-    if !found.found && args.place.is_for_people() {
+    if !found.found && args.replica.is_for_people() {
         return Ok(exit::code(NO));
     }
     if args.raw {
@@ -65,7 +65,7 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
         output::put_raw(bytes.or(digits).unwrap_or_default())?;
         return Ok(if found.found { ExitCode::SUCCESS } else { exit::code(NO) });
     }
-    answer.print(args.place.asked.client.output, |answer: &ValueAnswer| {
+    answer.print(args.replica.connection.client.output, |answer: &ValueAnswer| {
         let text = answer.value.as_deref().or(answer.value_hex.as_deref());
         format!("{}\n", text.unwrap_or_default())
     })?;
@@ -86,7 +86,7 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
 ))]
 pub(super) struct SetArgs {
     #[command(flatten)]
-    place: Place,
+    replica: Place,
     /// Key to write
     #[arg(value_name = "KEY")]
     key: String,
@@ -120,12 +120,12 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
         return Err(Failure::new(USAGE, message));
     }
     let mut request = SetRequest {
-        namespace: args.place.namespace.clone(),
+        namespace: args.replica.namespace.clone(),
         key: Some(args.key.clone()),
         ttl_ms: args.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
         tags: args.tags.clone(),
         acked: args.acked,
-        timeout_ms: args.acked.map(|_| ack_timeout_ms(args.place.asked.timeout.timeout)),
+        timeout_ms: args.acked.map(|_| ack_timeout_ms(args.replica.connection.timeout.timeout)),
         ..SetRequest::default()
     };
     match String::from_utf8(value) {
@@ -134,9 +134,9 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
         Ok(text) => request.value_hex = Some(hex::encode(text.as_bytes())),
         Err(error) => request.value_hex = Some(hex::encode(error.as_bytes())),
     }
-    let answer = args.place.asked.client()?.post("/v1/values/set", &request)?;
+    let answer = args.replica.connection.client()?.post("/v1/values/set", &request)?;
     let done: WrittenAnswer = answer.read()?;
-    answer.print(args.place.asked.client.output, |answer: &WrittenAnswer| {
+    answer.print(args.replica.connection.client.output, |answer: &WrittenAnswer| {
         match answer.acked_only {
             Some(holders) => {
                 format!("set, but only {holders} of the other replicas confirmed it in time\n")
@@ -164,7 +164,7 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
 ))]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
-    place: Place,
+    replica: Place,
     /// Keys to delete
     #[arg(value_name = "KEY", required_unless_present_any = ["all", "tag"], conflicts_with_all = ["all", "tag"])]
     keys: Vec<String>,
@@ -177,11 +177,12 @@ pub(super) struct DeleteArgs {
 }
 
 pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
-    let (namespace, keys) = (args.place.namespace.clone(), args.keys.clone());
+    let (namespace, keys) = (args.replica.namespace.clone(), args.keys.clone());
     let (all, tag) = (args.all, args.tag.clone());
     let request = DeleteRequest { namespace, keys, all, tag, ..DeleteRequest::default() };
-    let answer = args.place.asked.client()?.post("/v1/values/delete", &request)?;
-    answer.print(args.place.asked.client.output, |_: &WrittenAnswer| "deleted\n".to_owned())?;
+    let answer = args.replica.connection.client()?.post("/v1/values/delete", &request)?;
+    answer
+        .print(args.replica.connection.client.output, |_: &WrittenAnswer| "deleted\n".to_owned())?;
     let key = hints::wildcard("key", &args.keys, "use --tag or --all to delete several values");
     let tag = hints::wildcard("--tag", &args.tag, "tags are matched exactly");
     let list = hints::comma("--tag", &args.tag, "run the command once for each tag");
@@ -203,15 +204,18 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
 ))]
 pub(super) struct DumpArgs {
     #[command(flatten)]
-    place: Place,
+    replica: Place,
     /// Print only keys with this prefix
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     prefix: String,
 }
 
 pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
-    let client = Client::streaming(&args.place.asked.client, args.place.asked.timeout.timeout)?;
-    let target = args.place.target("/v1/values/dump").key("prefix", &*args.prefix)?;
+    let client = Client::streaming(
+        &args.replica.connection.client,
+        args.replica.connection.timeout.timeout,
+    )?;
+    let target = args.replica.target("/v1/values/dump").key("prefix", &*args.prefix)?;
     let body = client.stream(target.as_str(), &[])?;
     if let Some(warning) = hints::wildcard("--prefix", [&args.prefix], hints::OMIT_WILDCARD) {
         output::warn(&warning);
@@ -219,7 +223,7 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
     for line in BufReader::new(body.into_reader()).lines() {
         let broken = |error| Failure::new(AGENT, format!("the dump is incomplete: {error}"));
         let line = line.map_err(broken)?;
-        let shown = if args.place.is_for_people() {
+        let shown = if args.replica.is_for_people() {
             let odd = |error| Failure::new(AGENT, format!("invalid agent response: {error}"));
             let ValueLine { key, key_hex, value, value_hex } =
                 serde_json::from_str(&line).map_err(odd)?;
@@ -229,7 +233,7 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
         } else {
             format!("{line}\n")
         };
-        if output::put_as(args.place.asked.client.output, &shown)? == Reader::Gone {
+        if output::put_as(args.replica.connection.client.output, &shown)? == Reader::Gone {
             break;
         }
     }

@@ -198,10 +198,10 @@ impl Outcome {
             (false, true) => format!("{} (restarted)", life.name),
             (false, false) => life.name.clone(),
         };
-        let wide = self.lives.iter().map(|life| label(life).len()).max().unwrap_or(0);
+        let width = self.lives.iter().map(|life| label(life).len()).max().unwrap_or(0);
         writeln!(
             f,
-            "  {:wide$}  {:>11}  {:>11}  {:>7}  {:>12}  {:>8}  {:>8}",
+            "  {:width$}  {:>11}  {:>11}  {:>7}  {:>12}  {:>8}  {:>8}",
             "peer", "published", "applied", "lost", "before join", "p50", "p99"
         )?;
         for life in &self.lives {
@@ -215,7 +215,7 @@ impl Outcome {
             let (published, applied) = (count(life.published), count(life.applied));
             writeln!(
                 f,
-                "  {:wide$}  {published:>11}  {applied:>11}  {lost:>7}  {before:>12}  {p50:>8}  \
+                "  {:width$}  {published:>11}  {applied:>11}  {lost:>7}  {before:>12}  {p50:>8}  \
                  {p99:>8}",
                 label(life)
             )?;

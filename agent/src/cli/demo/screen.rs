@@ -135,9 +135,9 @@ fn stamp(elapsed: Duration) -> String {
 
 /// Renders the table, one string per line.
 pub(super) fn render(rows: &[Row], colour: bool) -> Vec<String> {
-    let wide = rows.iter().map(|row| row.name.len()).max().unwrap_or(0).max("peer".len());
+    let width = rows.iter().map(|row| row.name.len()).max().unwrap_or(0).max("peer".len());
     let mut lines = vec![format!(
-        "  {:wide$}  {:10}  {:>11}  {:>11}  {:>8}  {:>8}",
+        "  {:width$}  {:10}  {:>11}  {:>11}  {:>8}  {:>8}",
         "peer", "state", "published", "applied", "behind", "p99"
     )];
     lines.extend(rows.iter().map(|row| {
@@ -149,7 +149,7 @@ pub(super) fn render(rows: &[Row], colour: bool) -> Vec<String> {
         let p99 = row.p99.map_or_else(|| "-".into(), nanos);
         let (published, applied) = (count(row.published), count(row.applied));
         let behind = count(row.behind);
-        format!("  {name:wide$}  {state}  {published:>11}  {applied:>11}  {behind:>8}  {p99:>8}")
+        format!("  {name:width$}  {state}  {published:>11}  {applied:>11}  {behind:>8}  {p99:>8}")
     }));
     lines
 }
