@@ -11,7 +11,7 @@ use crate::publish::EntryOptions;
 #[derive(Clone, Debug)]
 pub struct Load<V> {
     key: Box<[u8]>,
-    /// The value that is here, and its tags.
+    /// The cached value that the load will replace, and its tags.
     stale: Option<(V, Box<[u32]>)>,
 }
 
@@ -75,7 +75,7 @@ impl<V> Answer<V> {
         Self { kept: self.kept.or_ttl(ttl), ..self }
     }
 
-    /// For the cache.
+    /// Converts the answer to the result type of a single-flight load.
     pub(crate) fn brought(self) -> Brought<V, Kept> {
         Brought { value: self.value, options: self.kept }
     }
@@ -92,23 +92,24 @@ impl<V> From<V> for Answer<V> {
     }
 }
 
-/// What becomes of a value that was loaded.
+/// How a loaded value is stored.
 #[derive(Clone, Debug)]
 pub(crate) enum Kept {
-    /// It is stored, as these say.
+    /// Stored with the given options.
     As(EntryOptions),
-    /// It is stored with the tags of the value that was here, and for so long.
+    /// Stored with the tags of the value that it renews, and an optional time to live.
     Tagged(Box<[u32]>, Option<Duration>),
-    /// Another peer had it, with these tags, and what is left of its time. It was loaded so long before this load began.
+    /// Received from another peer, with its tags and remaining time to live. That peer's load began
+    /// `age` before the local one.
     Given { tags: Box<[u32]>, ttl: Option<Duration>, before: Duration },
-    /// Another peer has loaded it, and did not store it.
+    /// Loaded by another peer that did not store it. It is not stored here either.
     GivenAlone,
-    /// It is for those who wait for it alone.
+    /// Returned to the waiting callers without being stored.
     Not,
 }
 
 impl Kept {
-    /// With this time to live, unless it has one.
+    /// Sets the time to live of a locally loaded value, unless it already has one.
     pub(crate) fn or_ttl(self, ttl: Duration) -> Self {
         match self {
             Self::As(options) => Self::As(options.or_ttl(ttl)),
@@ -117,11 +118,12 @@ impl Kept {
         }
     }
 
+    /// Returns `true` if the value has, or may have, tags.
     pub(super) fn has_tags(&self) -> bool {
         match self {
             Self::As(options) => options.has_tags(),
             Self::Tagged(tags, _) | Self::Given { tags, .. } => !tags.is_empty(),
-            // What tags it has is not known.
+            // The other peer did not send the tags.
             Self::GivenAlone => true,
             Self::Not => false,
         }

@@ -248,21 +248,22 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Sets whether invalidations carry the full key instead of its 64-bit hash. Defaults to
     /// `false`.
     ///
-    /// Enable this if [watchers](crate::Mesh::watch) need to see the keys. A full repair log
-    /// keeps only the hashes of long keys, so a record that arrives by repair may still lack its key.
+    /// Enable this if [watchers](crate::Mesh::watch) need to see the keys. A full repair log keeps
+    /// only the hashes of long keys, so a record that arrives by repair may still lack its key.
     pub const fn full_keys(mut self, full_keys: bool) -> Self {
         self.config.full_keys = Some(full_keys);
         self
     }
 
-    /// A bug on purpose: a lease that is granted again takes along what hung on it before it ended.
+    /// Injects a bug: granting a lease again revives the entries that were attached to it before it
+    /// ended.
     #[cfg(feature = "planted")]
     pub(crate) const fn leases_revive(mut self) -> Self {
         self.settings.leases_revive = true;
         self
     }
 
-    /// Another: a pushed value takes the place of newer ones too.
+    /// Injects a bug: a pushed value also replaces newer versions.
     #[cfg(feature = "planted")]
     pub(crate) const fn pushes_blind(mut self) -> Self {
         self.settings.pushes_blind = true;
@@ -312,7 +313,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         if let Some((factor, _)) = settings.growth.filter(|growth| !grows(growth)) {
             return Err(CacheError::Growth { factor });
         }
-        // Before anything is made.
+        // Validate the policies before creating anything.
         Rules::default().set(config.policies.clone(), config.max_staleness.is_some(), |_, _| {})?;
         let shows_stale = settings.keeps_stale || settings.grace.is_some();
         if shows_stale && config.max_staleness.is_some() {
@@ -325,7 +326,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
             settings.has_versions = true;
         }
         settings.max_staleness = config.max_staleness.map(|max| {
-            // More than 584 years are no bound.
+            // Saturates at 584 years, which is effectively unbounded.
             (u64::try_from(unslewed(max).as_nanos()).unwrap_or(u64::MAX), horizon)
         });
         settings.restores = !is_local && registry.resumption().is_wanted();
@@ -339,7 +340,9 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         let make = |space| {
             let effective = config.clone().with_defaults(capacity);
             let shared = Shared::new(settings, space, own, publisher, pushes, effective)?;
-            shared.set_policies(config.policies.clone()).expect("invariant: they were checked");
+            shared
+                .set_policies(config.policies.clone())
+                .expect("invariant: the policies were validated above");
             Ok(shared)
         };
         let cache = Cache::new(registry.cache(space, type_name::<V>(), make)?);

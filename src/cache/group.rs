@@ -18,7 +18,7 @@ use crate::registry::OwnChange;
 use crate::trace;
 use crate::types::{GroupKey, PublishError, check_key};
 
-/// Refuses what can't be a group.
+/// Checks that `keys` are distinct and within the limits of a group.
 pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
     if !(1..=GROUP_KEYS_MAX).contains(&keys.len()) {
         return Err(PublishError::GroupKeys { keys: keys.len(), max: GROUP_KEYS_MAX });
@@ -124,9 +124,9 @@ pub struct GroupWrite<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
     keys: Vec<GroupKey>,
     ticket: Ticket,
-    /// `None` in a mesh of one, and for a cache that is local.
+    /// The reserved publish queue slots. `None` in a standalone mesh and for a local cache.
     place: Option<Place>,
-    /// Whether it is to be ended yet.
+    /// Whether the write has yet to be completed or cancelled.
     open: bool,
     note: Option<Arc<Note>>,
 }
@@ -157,7 +157,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
             self.remove();
             let published = self.publish();
             drop(changing);
-            // The values are the last to go.
+            // Drop the write first: the values' destructors must run last.
             drop(self);
             return if published { Written::Clogged } else { Written::Unpublished };
         }
@@ -183,8 +183,10 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         self.cache.shared.store.remove_all(&hashes);
     }
 
-    /// Tells the other peers, after the change was applied here. If nobody hears of it, all keys are
-    /// removed, since nobody would tell of changes to come either.
+    /// Publishes the change, which must already have been applied locally.
+    ///
+    /// If that fails, removes all keys and returns `false`, because the cache would not receive
+    /// later invalidations either.
     fn publish(&mut self) -> bool {
         self.open = false;
         let Some(place) = self.place.take() else { return true };

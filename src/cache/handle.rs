@@ -1,7 +1,7 @@
 //! The [`Cache`] handle: lookups, and the entry points for invalidations.
 //!
 //! The mesh's event loop applies other peers' invalidations through [`AnyCache`]. Publishing is
-//! implemented in `invalidate` and `write`.
+//! implemented in `crate::ops` and `write`.
 
 use std::any::type_name;
 use std::fmt;
@@ -137,7 +137,7 @@ pub struct Cache<V: Clone + Send + Sync + 'static> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// For a handle that is counted already.
+    /// Creates a handle. The caller must already have counted it in `Shared::handles`.
     pub(crate) fn new(shared: Arc<Shared<V>>) -> Self {
         Self { shared }
     }
@@ -398,11 +398,12 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         })
     }
 
-    /// A handle is dropped.
+    /// Releases one handle's share of the cache.
     pub(super) fn leave(self: &Arc<Self>) {
         self.drop_handle();
         if !self.store.is_here() {
-            // In a fork its parts may be half changed: none of it is ever dropped.
+            // In a forked child the state may be partially updated, so leak it instead of running
+            // its destructor.
             mem::forget(Arc::clone(self));
         }
     }
@@ -464,9 +465,9 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
             }
             Invalidation::Prefix(prefix) => self.store.soften_prefix(prefix),
             Invalidation::Pattern(pattern) => self.store.soften_pattern(pattern),
-            // Its end is never soft.
+            // The end of a lease is never soft.
             Invalidation::Lease(name) => self.store.end_lease(name),
-            // Softly by their hashes nothing is invalidated but all.
+            // The only soft invalidation of hash shards is that of the whole namespace.
             Invalidation::Shards(_) => self.store.soften_all(),
         }
     }
@@ -478,7 +479,7 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     fn begin_change(&self) -> bool {
         let counts = self.loads_once.load(Relaxed);
         if counts {
-            self.changing.fetch_add(1, SeqCst); // partner: the load in `Others::ask`
+            self.changing.fetch_add(1, SeqCst); // Pairs with the load in `RemoteLoader::fetch`.
         }
         counts
     }
@@ -543,7 +544,7 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
 impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
     fn drop(&mut self) {
         self.store.retire();
-        // The codec is the application's, and this may be the loop.
+        // The codec's destructor is application code, and this may be the event loop's thread.
         self.pushes.take().into_iter().for_each(drop_later);
         self.registry.forget(&self.space.name);
     }

@@ -127,7 +127,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             return Ok(found);
         }
         let (of, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
-        // Looked up only when the load has begun: the fence keeps out what comes over its value.
+        // Look up the stale value only after the load has begun, so that the fence covers it.
         let load = move || loader(load_of(&owner, hash, &of)).map_ok(Answer::brought);
         Ok(flight::load(shared, hash, key, load).await?)
     }
@@ -232,7 +232,8 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
     }
 
     fn fill(&self, began: Ticket, hash: KeyHash, key: &[u8], value: &V, kept: Kept) -> bool {
-        // One that another peer had may be from before the load, and so too old for who joined that late.
+        // A value from another peer may predate the load, and so be too stale for callers that
+        // joined late.
         let is_older = matches!(&kept, Kept::Given { before, .. } if !before.is_zero());
         let is_unsure = kept.has_tags() || is_older && self.store.is_bounded();
         if self.rejects_values() {
@@ -244,7 +245,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         }
         let store = |meta: EntryMeta<'_>| self.store.fill(began, hash, key, value, meta);
         let lease = |name: &[u8]| self.store.lease_tag(name, began);
-        // Whoever refuses it: those who wait have their value.
+        // A rejected fill is not an error: the waiting callers still receive the value.
         let _ = match kept {
             Kept::Not => return false,
             Kept::GivenAlone => return true,
@@ -267,7 +268,7 @@ impl<E> From<LoadFailure<E>> for LoadError<E> {
     }
 }
 
-/// What a loader is told of a key.
+/// Creates the loader's request for `key`, including the cached value if there is one.
 pub(crate) fn load_of<V: Clone + Send + Sync + 'static>(
     shared: &Shared<V>,
     hash: KeyHash,

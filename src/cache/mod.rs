@@ -51,10 +51,11 @@ use crate::publish::{Membership, Publisher};
 use crate::registry::{Registry, Space};
 use crate::types::{Figure, Rules};
 
-/// What the handles of one cache share.
+/// The state shared by all handles of one cache.
 pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     pub(crate) store: Store<V>,
-    /// How many [`Cache`]s there are. Others may share this for a moment: the loop, the housekeeper.
+    /// The number of handles, including in-flight writes and reservations. Unlike the `Arc`'s
+    /// count, it excludes the references that the event loop and the housekeeper hold briefly.
     handles: AtomicUsize,
     /// Released with the last handle, so that an abandoned load does not keep the peer in the mesh.
     membership: Mutex<Option<Membership>>,
@@ -66,18 +67,21 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     pub(crate) space: Space,
     registry: Arc<Registry>,
     publisher: Publisher,
-    /// Where values travel with their changes.
+    /// Set if written values are pushed along with their invalidations.
     pushes: Option<Pushes<V>>,
-    /// Shared with the store.
+    /// The per-key policies, shared with the table.
     pub(crate) rules: Arc<Rules>,
-    /// When it was surely in the registry, in nanoseconds since the system's boot.
+    /// A time by which the cache was in the registry, in nanoseconds since system boot.
     registered: OnceLock<u64>,
-    /// Whether other peers are asked for what is missing, and changes that are applied here and not queued yet, where they are.
+    /// Whether the cache uses cluster-wide single-flight (`once_per_cluster`).
     pub(crate) loads_once: AtomicBool,
+    /// The number of changes that have been applied locally but not yet queued for publishing.
+    /// Counted only if `shares_loads` is set.
     pub(crate) changing: AtomicUsize,
-    /// When it last dropped what other peers may have kept, in nanoseconds since the system's boot; 0 if it never did.
+    /// When the cache last applied an invalidation that other peers may not have applied, in
+    /// nanoseconds since system boot, or 0 if it never has.
     pub(crate) dropped_alone: AtomicU64,
-    /// What else is to be shown with its own.
+    /// The callback that reports custom metrics alongside the cache's own.
     figures: ArcSwapOption<Figures>,
 }
 

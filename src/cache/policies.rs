@@ -31,7 +31,8 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         self.rules.set(policies, self.store.is_bounded(), set)
     }
 
-    /// Whether single writes of a key stay in this process.
+    /// Returns `true` if `key` has a local policy, so that single-key writes of it are not
+    /// published.
     pub(crate) fn keeps_to_itself(&self, key: &[u8]) -> bool {
         self.rules.of(key).is_some_and(|(_, policy)| policy.is_local)
     }

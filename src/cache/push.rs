@@ -14,8 +14,10 @@ use weft_proto::wire::push::PushRecord;
 use super::Shared;
 use crate::types::Codec;
 
-/// Bytes of values, with what each costs beside, that may wait to be read. What comes beyond it is not stored.
+/// The maximum size of the values waiting to be decoded, including overhead. Further values are not
+/// stored.
 const WAITING_BYTES_MAX: usize = 16 << 20;
+/// The overhead charged for each value that is waiting to be decoded.
 const WAITING_COST: usize = 256;
 
 /// A value with its version at the source, for caches that [push](crate::CacheBuilder::push)
@@ -46,10 +48,10 @@ impl<V> Deref for Versioned<V> {
     }
 }
 
-/// How the values of one cache are written and read.
+/// A type-erased codec for versioned values.
 pub(super) trait PushCodec<V>: Send + Sync {
     fn name(&self) -> &str;
-    /// The version and the value.
+    /// Returns the version and the encoded value.
     fn encode(&self, value: &V) -> Option<(u64, Vec<u8>)>;
     fn decode(&self, version: u64, bytes: &[u8]) -> Option<V>;
 }
@@ -68,10 +70,10 @@ impl<V, C: Codec<V>> PushCodec<Versioned<V>> for C {
     }
 }
 
-/// What a cache needs to send values and to take them.
+/// A cache's state for sending and receiving pushed values.
 pub(super) struct Pushes<V> {
     codec: Box<dyn PushCodec<V>>,
-    /// The codec's, asked once: the loop compares it.
+    /// The codec's name, cached so that the event loop can compare it without calling the codec.
     name: Box<str>,
     waiting_bytes: AtomicUsize,
 }
@@ -82,14 +84,15 @@ impl<V> Pushes<V> {
         Self { codec: Box::new(codec), name, waiting_bytes: AtomicUsize::new(0) }
     }
 
-    /// The text of the record that has a key's new value. `None` where there is none: the codec refuses it, or it is
-    /// too long. Runs code of the application.
+    /// Encodes the payload of a push record. Runs application code.
+    ///
+    /// Returns `None` if the codec fails or the payload is too long.
     pub(super) fn text(&self, key: &[u8], value: &V) -> Option<Vec<u8>> {
         let (version, value) = self.codec.encode(value)?;
         PushRecord { key, version, codec: &self.name, value: &value }.text()
     }
 
-    /// Whether there is room for one more to wait. It is counted then.
+    /// Reserves `bytes` in the decode backlog. Returns `false` if the backlog is full.
     fn has_room(&self, bytes: usize) -> bool {
         let more = |waiting| (waiting <= WAITING_BYTES_MAX).then_some(waiting + bytes);
         self.waiting_bytes.fetch_update(Relaxed, Relaxed, more).is_ok()
@@ -97,8 +100,10 @@ impl<V> Pushes<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    /// Another peer has changed a key, and says what it has now. An older value is gone when this returns; the new
-    /// one comes soon.
+    /// Applies a value pushed by another peer.
+    ///
+    /// An older cached value is removed before this returns. The new one is decoded and stored
+    /// asynchronously.
     pub(super) fn take_push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>) {
         let &PushRecord { key, version, codec, value } = push;
         let Some(replacement) = self.store.outdate(hash, key, version) else { return };
@@ -115,7 +120,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             if !shared.store.is_clogged()
                 && let Some(value) = pushes.codec.decode(version, &value)
             {
-                // Where something newer came, that stays.
+                // This fails if a newer change has arrived in the meantime, which takes precedence.
                 let _ = shared.store.push(replacement, hash, &key, value);
             }
         });

@@ -7,8 +7,8 @@ use weft_cache::BootTime;
 use super::handle::Cache;
 use crate::types::{Behind, ConsistencyToken};
 
-/// The longest anybody waits for a token, which may be forged and never come true: a record that has
-/// not arrived after this is waited for in vain.
+/// The longest wait for a token. A forged token may never be reached, and a record that has not
+/// arrived after this long is not expected to arrive.
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
@@ -17,9 +17,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// This provides read-your-writes consistency: a returned value was not stored before the
     /// token's write. `Ok(None)` is an ordinary miss, so load the value as usual.
     ///
-    /// `patience` is the timeout, and is capped at one minute. A forged token can refer to writes
-    /// that never arrive and make the call wait for the whole timeout, so keep it short for tokens
-    /// from untrusted clients.
+    /// `timeout` is capped at one minute. A forged token can refer to writes that never arrive and
+    /// make the call wait for the whole timeout, so keep it short for tokens from untrusted
+    /// clients.
     ///
     /// # Errors
     ///

@@ -13,10 +13,10 @@ use crate::publish::EntryOptions;
 use crate::registry::AnyCache as _;
 use crate::types::check_key;
 
-/// Bytes of a key that are remembered without taking memory for it: most keys are shorter.
+/// The longest key that is stored without allocating. Most keys are shorter.
 const KEY_INLINE: usize = 40;
 
-/// What is remembered between a beginning and its end.
+/// A key and the fence ticket taken when its load or write began.
 pub(super) struct Begun<V: Clone + Send + Sync + 'static> {
     pub(super) shared: Arc<Shared<V>>,
     pub(super) key: SmallVec<[u8; KEY_INLINE]>,
@@ -25,11 +25,12 @@ pub(super) struct Begun<V: Clone + Send + Sync + 'static> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Begun<V> {
-    /// For a key that is short enough.
+    /// Takes a fence ticket for `key`, which must be within the length limit.
     pub(super) fn new(shared: &Arc<Shared<V>>, key: &[u8]) -> Self {
-        // As a handle does: what is begun in a cache ends in it, and not beside a new one of its name.
+        // Count as a handle, so that the operation completes in the cache that its namespace refers
+        // to. Otherwise the cache could be closed and replaced by a new one in the meantime.
         let is_open = shared.add_handle();
-        debug_assert!(is_open, "a cache is at hand");
+        debug_assert!(is_open, "the caller holds a handle");
         let (hash, ticket) = (shared.hash(key), shared.store.begin_fill());
         Self { shared: Arc::clone(shared), key: SmallVec::from_slice(key), hash, ticket }
     }
@@ -68,7 +69,7 @@ impl<V: Clone + Send + Sync + 'static> Drop for Begun<V> {
 #[must_use = "a reservation stores nothing until you call `fill`"]
 pub struct Reservation<V: Clone + Send + Sync + 'static> {
     begun: Begun<V>,
-    /// Not where the key is too long for any cache; then it is not remembered.
+    /// `false` if the key exceeds the length limit, in which case it is not retained.
     fits: bool,
 }
 
@@ -95,7 +96,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
         let Begun { shared, key, hash, ticket } = &self.begun;
         if !self.fits || shared.rejects_values() {
-            // The last to go.
+            // Drop the reservation first: the value's destructor must run last.
             let _value = shared.store.hold(value);
             drop(self);
             return false;

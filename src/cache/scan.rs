@@ -36,7 +36,7 @@ pub struct Scan<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
     prefix: Box<[u8]>,
     found: VecDeque<(Vec<u8>, V)>,
-    /// Where the store goes on.
+    /// The table position at which the scan resumes, or `None` once it is complete.
     next: Option<usize>,
 }
 

@@ -23,7 +23,7 @@ pub struct Transaction<'a, V: Clone + Send + Sync + 'static> {
     cache: &'a Cache<V>,
     conditions: Vec<(GroupKey, Option<Version>)>,
     keys: Vec<GroupKey>,
-    /// One for each key.
+    /// The new value for each of `keys`, or `None` to remove it.
     values: Vec<Option<Held<V>>>,
 }
 
@@ -69,7 +69,7 @@ pub enum TransactionError {
     Refused(#[from] PublishError),
 }
 
-/// What a key has, in words.
+/// Formats a key's current version as the reason for a conflict.
 struct Found(Option<Version>);
 
 impl fmt::Display for Found {

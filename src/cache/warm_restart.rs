@@ -36,13 +36,13 @@ const TRAILER: u8 = 2;
 const FORMAT: Format =
     Format { name: "cache snapshot", magic: b"weft cache 1\n", trailer: TRAILER, version: 2 };
 
-/// How long a process may take to hear of what happened before it began.
+/// How long a restore waits for this process to catch up on the invalidations that it missed.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The longest entry that is saved: half a block.
+/// The size of the largest entry that is saved: half the maximum block size.
 const ENTRY_BYTES_MAX: usize = 8 << 20;
 
-/// An entry has an end of its own, or this.
+/// The stored time to live of an entry that does not expire.
 const NEVER: u64 = u64::MAX;
 
 /// Resumes from the positions that all usable `files` have reached, and returns them.
@@ -107,7 +107,8 @@ pub enum RestoreError {
     )]
     Unproven,
     /// The file is more than twelve hours old, so peers no longer know what has been invalidated
-    /// since. A file that is dated in the future, because the clock was set back, counts as too old.
+    /// since. A file that is dated in the future, because the clock was set back, counts as too
+    /// old.
     #[error("cannot restore the snapshot: it is more than 12 hours old, or dated in the future")]
     TooOld,
 }
@@ -218,14 +219,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             let ends = EndRestoring(&cache.shared);
             let _ = answer.send(ends.0.restore(&path, &codec));
         };
-        // It reads, and calls the application's codec.
+        // Use a separate thread, because restoring blocks on I/O and calls the application's codec.
         thread::Builder::new().name("weft-restore".to_owned()).spawn(restore)?;
         let gone = || io::Error::other("cannot restore the snapshot: the codec panicked");
         restored.await.map_err(|_| gone())?
     }
 }
 
-/// Whatever happens, a panic of the codec too: nothing more will be restored.
+/// Ends the table's restore phase when dropped, even if the codec panics.
 struct EndRestoring<'a, V: Clone + Send + Sync + 'static>(&'a Shared<V>);
 
 impl<V: Clone + Send + Sync + 'static> Drop for EndRestoring<'_, V> {
@@ -255,7 +256,7 @@ impl Head {
     fn write(&self) -> Vec<u8> {
         let mut block = vec![HEADER];
         block.put_u64(u64::try_from(self.at.as_millis()).unwrap_or(u64::MAX));
-        // At most 32 bytes.
+        // Codec names are at most 32 bytes long.
         block.put_u8(u8::try_from(self.codec.len()).unwrap_or(u8::MAX));
         block.extend(&self.codec[..self.codec.len().min(u8::MAX.into())]);
         put_marks(&mut block, &self.marks.applied);
@@ -288,11 +289,12 @@ fn age(saved_at: Duration) -> Duration {
     calendar().checked_sub(saved_at).unwrap_or(Duration::MAX)
 }
 
-/// As [`Cache::save_to`] and [`Cache::restore_from`], for who has neither files nor a calendar.
+/// In-memory variants of [`Cache::save_to`] and [`Cache::restore_from`] for the simulator, which
+/// has no files or wall clock.
 #[cfg(feature = "planted")]
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     pub(crate) fn save_into(&self, file: &mut Vec<u8>, codec: &impl Codec<V>, marks: &Marks) {
-        self.shared.save(file, codec, marks).expect("invariant: memory takes it");
+        self.shared.save(file, codec, marks).expect("invariant: writing to a Vec cannot fail");
     }
 
     pub(crate) fn take_back(
@@ -313,7 +315,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         Owner::new(self.space.name.as_str(), self.registry().token_requests().region())
     }
 
-    /// Writes all entries, which reflect at least the records up to `marks`.
+    /// Writes all entries, which reflect at least the records up to `positions`.
     pub(super) fn save(
         &self,
         file: &mut impl io::Write,
@@ -329,7 +331,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             let mut found = Vec::new();
             next = self.store.scan(from, |entry| {
                 let hangs = entry.tags().first().is_some_and(|&tag| weft_cache::is_lease(tag));
-                // One without an age is out of date.
+                // An entry without an age is stale.
                 let is_shared = !self.keeps_to_itself(entry.key());
                 if !hangs && is_shared && entry.age().is_some() {
                     let (key, tags) = (entry.key().to_vec(), entry.tags().to_vec());
@@ -337,7 +339,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
                 }
             });
             for (key, tags, left, value) in found {
-                // It runs the application's code, so not while entries are looked at.
+                // The codec is application code, so call it outside the scan.
                 let encoded = codec.encode(&value).ok();
                 let Some(value) =
                     encoded.filter(|value| key.len() + value.len() <= ENTRY_BYTES_MAX)

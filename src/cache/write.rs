@@ -133,11 +133,12 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 #[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
 pub struct Write<V: Clone + Send + Sync + 'static> {
     begun: Begun<V>,
-    /// `None` in a mesh of one.
+    /// The reserved publish queue slot. `None` if the write is not published, as in a standalone
+    /// mesh.
     place: Option<Place>,
-    /// Whether it is to be ended yet.
+    /// Whether the write has yet to be completed or cancelled.
     open: bool,
-    /// What depends on the key goes too.
+    /// Whether the entries that depend on the key are invalidated too.
     cascade: bool,
     note: Option<Arc<Note>>,
 }
@@ -216,7 +217,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         let changing = OwnChange::begin(&self.begun.shared);
         let Begun { shared, key, hash, ticket } = &self.begun;
         if shared.rejects_values() {
-            // The last to go.
+            // Drop the write first: the value's destructor must run last.
             let _value = shared.store.hold(value);
             shared.store.remove(*hash);
             let is_stopped = shared.is_stopped();
@@ -227,7 +228,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         }
         let has_room = self.place.as_ref().is_some_and(Place::takes_text);
         let travels = has_room && !self.cascade && options.are_default();
-        // Held, since the codec may panic.
+        // Wrap the value so that it is dropped safely if the codec panics.
         let value = shared.store.hold(value);
         let pushes = shared.pushes.as_ref().filter(|_| travels);
         let push = pushes.and_then(|pushes| pushes.text(key, value.value()));
@@ -263,8 +264,11 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         self.begun.is_overtaken()
     }
 
-    /// Tells the other peers, after the change was applied here. If nobody hears of it, the key is
-    /// removed, since nobody would tell of changes to come either. `push` is the text that has the new value.
+    /// Publishes the change, which must already have been applied locally. `push` is the payload
+    /// that carries the new value, if any.
+    ///
+    /// If publishing fails, removes the key and returns `false`, because the cache would not
+    /// receive later invalidations either.
     fn publish(&mut self, push: Option<Vec<u8>>) -> bool {
         self.open = false;
         let Begun { shared, key, hash, .. } = &self.begun;
@@ -395,7 +399,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     {
         let write = self.begin_write(key).await?;
         let value = change().await.map_err(WriteError::Source)?;
-        // Held, since a clone may panic: then the write ends before the value is dropped.
+        // Wrap the value so that, if `clone` panics, the write ends before the value is dropped.
         let value = self.shared.store.hold(value);
         write.insert(value.value().clone());
         Ok(value.into_value())

@@ -34,7 +34,7 @@ pub(super) struct Terms<V> {
     pub(super) others: Option<Others<V>>,
 }
 
-/// Negative caching: recognises values that mean "not found", and gives their time to live.
+/// Negative caching: a predicate for values that mean "not found", and their time to live.
 pub(super) struct Negative<V> {
     pub(super) is_none: fn(&V) -> bool,
     pub(super) ttl: Duration,

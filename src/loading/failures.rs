@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use weft_proto::id::KeyHash;
 
-/// Keys that are remembered. Beyond them the source is asked more often.
+/// The maximum number of failed keys that are tracked. Further keys are retried without backoff.
 const FAILURES_MAX: usize = 65_536;
 
-/// How loads of a key went.
+/// The backoff state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lately {
-    /// Well, or there was none.
+    /// The last load succeeded, or there has been none.
     Well,
-    /// The last one failed a moment ago.
+    /// The last load failed, and the retry interval has not elapsed.
     Failed,
-    /// The last one failed, and it is time for another.
+    /// The last load failed, and a retry is due.
     Due,
 }
 
-/// The moments until which keys are not to be loaded, in nanoseconds since the system's boot.
+/// For each failed key, the time of its next retry in nanoseconds since system boot.
 #[derive(Debug, Default)]
 pub(super) struct Failures(Mutex<HashMap<KeyHash, u64>>);
 
@@ -33,7 +33,7 @@ impl Failures {
         }
     }
 
-    /// A load has ended.
+    /// Records the outcome of a load.
     pub(super) fn note(&self, key: KeyHash, failed: bool, now: u64, retry_after: Duration) {
         let mut all = self.lock();
         if !failed {

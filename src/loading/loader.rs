@@ -1,4 +1,4 @@
-//! The [`Loader`] trait and its request and result types.
+//! The [`Loader`] trait and its type-erased form.
 
 use std::error::Error;
 use std::fmt;
@@ -56,25 +56,25 @@ where
     }
 }
 
-/// Why a load has brought nothing.
+/// The reason why a load failed.
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
     Source(Arc<dyn Error + Send + Sync>),
     TimedOut(Duration),
     Busy(Duration),
     Panicked,
-    /// The loader has answered for fewer keys than it was asked for, or its runtime has ended.
+    /// The loader returned fewer results than it was given keys, or its runtime has shut down.
     NoAnswer,
 }
 
 pub(super) type Answered<V> = Result<Answer<V>, Fault>;
 pub(super) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A loader of any type.
+/// A type-erased [`Loader`].
 pub(super) trait AnyLoader<V>: Send + Sync {
     fn load(&self, load: Load<V>) -> BoxFuture<'_, Answered<V>>;
     fn load_many(&self, loads: Vec<Load<V>>) -> BoxFuture<'_, Vec<Answered<V>>>;
-    /// How many keys that takes, at least 1.
+    /// Returns the maximum number of keys per `load_many` call, which is at least 1.
     fn batch(&self) -> usize;
 }
 

@@ -8,7 +8,7 @@
 //! | `loader` | The trait that applications implement |
 //! | `builder` | Configuration |
 //! | `failures` | Recently failed keys |
-//! | `others` | Cluster-wide single-flight |
+//! | `remote` | Cluster-wide single-flight |
 //! | `waiting` | Waiting callers |
 
 mod builder;
@@ -48,7 +48,7 @@ use self::waiting::{Patience, Waiting};
 use crate::cache::{Answer, Cache, Kept, Load, Loaded, Shared, Stale, load_of};
 use crate::types::{KeyTooLong, check_key};
 
-/// Longer than a process lives, and within what tokio can wait.
+/// An upper bound on timeouts: effectively infinite, but within the range of tokio's timers.
 const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// A read-through [`Cache`] that calls its [`Loader`] on a miss.
@@ -149,10 +149,10 @@ impl From<LoadFailure<Fault>> for FetchError {
     }
 }
 
-/// A key that is loaded with others, and the load that waits for it.
+/// A key in a batch, and the channel to the load that waits for its result.
 type Batched<V> = (KeyHash, Box<[u8]>, oneshot::Sender<Answered<V>>);
 
-/// What a caller has at once, or what it waits for.
+/// The result of a lookup: a value that is available now, or a load to wait for.
 enum Begun<V> {
     Has(Loaded<V>),
     Waits(Waiting<V>),
@@ -261,14 +261,14 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         self.load_now(hash, key, true).await
     }
 
-    /// What a load brings that begins now, or is under way.
+    /// Starts or joins a load of `key` and returns its result, ignoring any cached value.
     async fn load_now(&self, hash: KeyHash, key: &[u8], is_anew: bool) -> Result<V, FetchError> {
         let mut load = self.wait_for(self.join(hash, key, is_anew), false)?;
         let Landed { value, is_overtaken } = load.ended().await?;
         if load.is_new || !is_overtaken {
             return Ok(value);
         }
-        // As in `end`.
+        // The joined load may predate a tag invalidation. See `finish_fetch`.
         let mut load = self.wait_for(self.join(hash, key, is_anew), false)?;
         load.ended().await.map(|landed| landed.value)
     }
@@ -277,7 +277,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         Patience { after: of_key.or(self.loading.terms.soft_timeout), timer: None, is_over: false }
     }
 
-    /// Looks a key up, and begins or joins a load where that is needed.
+    /// Looks up `key`, and starts or joins a load if necessary.
     fn begin(
         &self,
         hash: KeyHash,
@@ -312,7 +312,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             }
         };
         let share = join();
-        // Another load may have landed between the miss and joining.
+        // Another load may have completed between the miss and joining.
         if let Some(value) = store.peek(hash, key, |entry| entry.value().clone()) {
             share.leave();
             return Ok(Begun::Has(Loaded { value, stale: None }));
@@ -320,7 +320,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         self.wait_for(share, has_stale).map(Begun::Waits)
     }
 
-    /// Waits for a load, or for as long as a caller does who can have a stale value.
+    /// Waits for a load. Falls back to a stale value if the load fails or the soft timeout elapses.
     async fn end(
         &self,
         hash: KeyHash,
@@ -343,8 +343,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                 load.ended().await
             };
             match ended {
-                // A tag of the value was invalidated, perhaps before this caller came and joined. The next load began
-                // after that.
+                // One of the value's tags was invalidated, possibly before this caller joined.
+                // Retry once: the next load starts after that invalidation.
                 Ok(Landed { is_overtaken: true, .. }) if may_be_older => {
                     load = self.wait_for(self.join(hash, key, false), load.has_stale)?;
                     may_be_older = false;
@@ -357,7 +357,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         }
     }
 
-    /// In a fork: the runtime's threads are gone, and nobody gives back what others had taken.
+    /// Fetches `key` in a forked child, where the runtime's threads do not exist and load slots
+    /// held at the time of the fork are never released.
     async fn fetch_alone(&self, hash: KeyHash, key: &[u8]) -> Result<Loaded<V>, FetchError> {
         let shared = &self.cache.shared;
         if let Some(value) = shared.store.with(hash, key, |entry| entry.value().clone()) {
@@ -370,14 +371,14 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         Ok(Loaded { value, stale: None })
     }
 
-    /// Begins a load that nobody waits for, unless there is one, or the last has just failed.
+    /// Starts a background load, unless one is in flight or the key is backing off after a failure.
     fn refresh_soon(&self, hash: KeyHash, key: &[u8]) {
         let store = &self.cache.shared.store;
         if !store.is_here() || self.is_loading(hash, key) || self.lately(hash) == Lately::Failed {
             return;
         }
         let share = self.join(hash, key, false);
-        // One that was under way may have landed since the value was looked at.
+        // An in-flight load may have completed since the caller checked the entry.
         let is_due = store.peek(hash, key, |entry| self.is_due(&entry));
         if share.is_new() && is_due == Some(true) {
             self.loading.runtime.spawn(share.ended());
@@ -386,7 +387,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         }
     }
 
-    /// Whether an entry is to be loaded anew before it expires.
+    /// Returns `true` if `entry` is due for refresh-ahead.
     fn is_due(&self, entry: &Entry<'_, V>) -> bool {
         let of_key = match entry.policy() {
             0 => None,
@@ -404,7 +405,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         self.loading.failures.of(hash, self.cache.registry().time().now().as_nanos())
     }
 
-    /// Has a task drive a load until it has ended, whether the caller who began it waits or not.
+    /// Spawns a task that drives a load to completion, even if the caller that started it stops
+    /// waiting.
     fn wait_for(&self, share: Share<V, Fault>, has_stale: bool) -> Result<Waiting<V>, FetchError> {
         match share.wait() {
             Ok(_wait) => {
@@ -419,8 +421,10 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         }
     }
 
-    /// The value that is here now, and may be shown: it may have been invalidated since the load began, or its grace
-    /// may be over.
+    /// Returns the value that is currently available as a fallback.
+    ///
+    /// This repeats the lookup, because the value may have been invalidated or its grace period may
+    /// have ended since the load began.
     fn stale_now(&self, hash: KeyHash, key: &[u8], why: Stale) -> Option<Loaded<V>> {
         let store = &self.cache.shared.store;
         store.peek_stale(hash, key, |entry, is_stale| {
@@ -433,8 +437,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
 
     /// Joins the in-flight load of one key, or starts one.
     ///
-    /// A new load returns a value newer than the cached one. With `is_anew`, another peer's value
-    /// is accepted only if it was loaded after this call.
+    /// A new load returns a value newer than the cached one. With `force_reload`, another peer's
+    /// value is accepted only if it was loaded after this call.
     fn join(&self, hash: KeyHash, key: &[u8], is_anew: bool) -> Share<V, Fault> {
         let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
         let of: Box<[u8]> = key.into();
@@ -459,7 +463,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         async move { loading.load(&shared, hash, &key).await }
     }
 
-    /// Loads keys together, whose loads wait for the answers.
+    /// Loads `keys` in batches, and sends each result to the load that waits for it.
     fn load_batches(&self, mut keys: Vec<Batched<V>>) {
         while !keys.is_empty() {
             let rest = keys.split_off(keys.len().min(self.loading.loader.batch()));
@@ -469,7 +473,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                 let load = |(hash, key, _): &Batched<V>| load_of(&shared, *hash, key);
                 let loads = batch.iter().map(load).collect();
                 let loaded = loading.in_time(|loader| loader.load_many(loads));
-                // What was half done belongs to the loader, which is asked anew.
+                // Unwind safety: any state left inconsistent belongs to the loader, which is simply
+                // called again.
                 let loaded = AssertUnwindSafe(loaded).catch_unwind().await;
                 let mut loaded = match loaded.unwrap_or(Err(Fault::Panicked)) {
                     // The default `load_many`. Dropping the senders makes each key load itself.
@@ -482,14 +487,14 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                         Ok(loaded) => loaded.next().unwrap_or(Err(Fault::NoAnswer)),
                         Err(fault) => Err(fault.clone()),
                     };
-                    // Nobody waits for what has landed otherwise.
+                    // The receiver is gone if the key's load has already ended.
                     let _ = answer.send(loaded);
                 }
             });
         }
     }
 
-    /// What notes how a load went, and how its value is to be kept.
+    /// Wraps `load` to record its outcome and to apply the time to live for negative caching.
     fn ending(
         &self,
         hash: KeyHash,
@@ -516,7 +521,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     }
 }
 
-/// Notes how a load went, also when it panics.
+/// Records the outcome of a load when dropped, even if the load panics.
 struct Outcome<'a> {
     failures: &'a Failures,
     hash: KeyHash,

@@ -38,58 +38,64 @@ use crate::registry::AnyCache as _;
 use crate::rpc::{Listener, NOBODY, Question, YOURSELF};
 use crate::types::{Codec, ConsistencyToken, check_key};
 
-/// Peers that may not answer before one loads by itself.
+/// The number of unresponsive peers after which the requester loads the key itself.
 const SILENT_MAX: usize = 2;
-/// For how long a peer is not asked again that has not answered, or that answers no questions about the namespace.
+/// How long a peer is skipped after it failed to respond or its load timed out.
 const SILENT_FOR: Duration = Duration::from_secs(10);
+/// How long a peer is skipped if it does not serve loads for the namespace.
 const NOBODY_FOR: Duration = Duration::from_secs(60);
-/// The same for one whose load has failed: its source may be another, or its way there.
+/// How long a peer is skipped after its load failed. It may use a different source, or a different
+/// network path to it.
 const FAILED_FOR: Duration = Duration::from_secs(1);
 /// The number of requests that a cache serves concurrently.
 const ANSWERS_MAX: usize = 1_024;
-/// How long a peer may take to apply what the asker had applied.
+/// How long the responder may take to reach the request's consistency token.
 const CATCHES_UP: Duration = Duration::from_secs(2);
 /// How long after the hard timeout a response may still arrive. Covers several retransmissions.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 /// How long to wait for the request's consistency token before loading locally. A new peer's first
 /// records, which the token covers, can be held back this long.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Caches know so exactly how old a value is.
+/// The precision with which a cache knows the age of a value.
 const EXACT: Duration = Duration::from_millis(50);
-/// Bytes of an error's text that travel.
+/// The maximum length of the error message in a response.
 const ERROR_BYTES_MAX: usize = 1_024;
 
-/// What an answer begins with, beside [`NOBODY`] and [`YOURSELF`].
+/// The first byte of a response that carries a value. [`NO_HANDLER`] and [`DECLINED`] are also
+/// valid responses.
 const VALUE: u8 = 2;
+/// Followed by the error message.
 const FAILED: u8 = 3;
 /// Followed by the responder's hard timeout in nanoseconds. Requesters that predate this response
 /// treat it as silence and ask the next peer.
 const TIMED_OUT: u8 = 4;
-/// For ever, or any age.
+/// Encodes an unlimited age or time to live.
 const ANY: u64 = u64::MAX;
 
-/// What a cache needs to load for others, and to have others load for it.
+/// A cache's state for requesting loads from other peers and serving theirs.
 pub(crate) struct Others<V> {
     codec: Box<dyn Codec<V>>,
-    /// How stale a value may be.
+    /// The cache's staleness bound.
     bound: Option<Duration>,
     hard_timeout: Duration,
-    /// Who is not asked, and until when, in nanoseconds since the system's boot.
+    /// The peers to skip, and until when, in nanoseconds since system boot.
     silent: Mutex<BTreeMap<PeerId, u64>>,
-    /// A bug on purpose: questions are answered at once, whatever the asker has applied.
+    /// An injected bug: responds without waiting for the request's consistency token.
     #[cfg(feature = "planted")]
     pub(crate) is_hasty: bool,
 }
 
-/// What is asked.
+/// A request for the value of a key. Times are in nanoseconds.
 #[derive(Debug, PartialEq, Eq)]
 struct Wanted<'a> {
     codec: &'a str,
-    /// How long before the question a value may have been loaded that is there.
+    /// The maximum age, at the time of the request, of a value that is already cached.
     max_age: u64,
-    /// The same for any value: the asker has dropped what other peers may have kept, or bounds how stale values are.
+    /// The maximum age of any returned value, including the result of an in-flight load. Set if the
+    /// requester has a staleness bound, or has applied an invalidation that other peers may not
+    /// have.
     since: u64,
-    /// What the asker has applied.
+    /// The records that the requester has applied.
     token: ConsistencyToken,
     key: &'a [u8],
 }
@@ -101,7 +107,10 @@ impl<'a> Wanted<'a> {
         out.extend_from_slice(self.codec.as_bytes());
         out.put_u64(self.max_age);
         out.put_u64(self.since);
-        out.put_u32(u32::try_from(self.token.marks().len()).expect("invariant: streams"));
+        out.put_u32(
+            u32::try_from(self.token.marks().len())
+                .expect("invariant: the number of streams fits in a u32"),
+        );
         for (origin, seq) in self.token.marks() {
             [origin.peer.0, origin.boot.0, seq.0].into_iter().for_each(|word| out.put_u64(word));
         }
@@ -127,14 +136,14 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// A value on its way to who asked for it. Times are in nanoseconds.
+/// A response that carries a value. Times are in nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Given<'a> {
-    /// How long before the question its load began.
+    /// How long before the request arrived the value's load began.
     before: u64,
-    /// In how long it expires.
+    /// The remaining time to live.
     left: u64,
-    /// Whether it may be stored.
+    /// Whether the requester may store the value.
     is_stored: bool,
     tags: Vec<u32>,
     value: &'a [u8],
@@ -145,13 +154,15 @@ impl<'a> Given<'a> {
         let mut out = vec![VALUE];
         [self.before, self.left].into_iter().for_each(|time| out.put_u64(time));
         out.put_u8(u8::from(self.is_stored));
-        out.put_u8(u8::try_from(self.tags.len()).expect("invariant: tags of an entry"));
+        out.put_u8(
+            u8::try_from(self.tags.len()).expect("invariant: an entry has at most TAGS_MAX tags"),
+        );
         self.tags.iter().for_each(|&tag| out.put_u32(tag));
         out.extend_from_slice(self.value);
         out
     }
 
-    /// Of what follows the first byte.
+    /// Decodes the bytes that follow the [`VALUE`] byte.
     fn read(bytes: &'a [u8]) -> Result<Self, DropReason> {
         let mut reader = Reader::new(bytes);
         let (before, left) = (reader.u64()?, reader.u64()?);
@@ -194,7 +205,7 @@ fn source_error(text: &str) -> Arc<dyn Error + Send + Sync> {
     Box::<dyn Error + Send + Sync>::from(text).into()
 }
 
-/// A peer that is asked. It is left alone afterwards, if it has to be.
+/// Guards a request to a peer. When dropped, marks the peer to be skipped for `backoff`.
 struct Asking<'a, V> {
     others: &'a Others<V>,
     to: PeerId,
@@ -218,7 +229,6 @@ impl<V> Others<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Others<V> {
-    /// `bound` is how stale a value may be.
     pub(crate) fn new(
         codec: Box<dyn Codec<V>>,
         bound: Option<Duration>,
@@ -238,7 +248,8 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         self.codec.name()
     }
 
-    /// Those that come before this peer in the order of a key, the first one first.
+    /// Returns the live peers that rank above this one for a key, highest first, except those that
+    /// are being skipped.
     fn in_turn(&self, requests: &TokenRequests, hash: KeyHash, now: BootTime) -> Vec<PeerId> {
         let place = |peer: PeerId| mix(hash.0 ^ mix(peer.0));
         let members = requests.members.load();
@@ -268,7 +279,8 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
             return None;
         }
         let (codec, max_age) = (self.codec.name(), max_age.map_or(ANY, nanos));
-        // What is dropped here and not queued yet is in no token.
+        // A token cannot cover changes that have been applied locally but not yet queued. Pairs
+        // with the increment in `Shared::begin_change`.
         if shared.changing.load(SeqCst) > 0 {
             return None;
         }
@@ -283,14 +295,15 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         let question = Wanted { codec, max_age, since, token, key }.bytes();
         let mut silent = 0;
         for to in peers {
-            // Whatever ends this, also the patience of who waits.
+            // The backoff also applies if this future is dropped while it waits for the response.
             let mut asking = Asking { others: self, to, time: &time, silent_for: SILENT_FOR };
             let (answer, answered) = oneshot::channel();
             let (namespace, question) = (shared.space.name.clone(), question.clone());
             if !requests.ask(Request::Ask(Ask { to, namespace, question, answer })) {
                 return None;
             }
-            // The event loop detects a dead responder. This timer catches one whose tasks are stalled.
+            // The event loop detects a dead responder. This timer catches one whose tasks are
+            // stalled.
             let timer = sleep(self.hard_timeout.saturating_add(RESPONSE_MARGIN));
             let answer =
                 before(timer, woken(answered)).await.and_then(Result::ok).unwrap_or_default();
@@ -321,9 +334,10 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         None
     }
 
+    /// Decodes a value response. Returns `None` if it is invalid or unusable on this peer.
     fn take(&self, shared: &Shared<V>, given: &[u8]) -> Option<Answer<V>> {
         let Given { before, left, is_stored, tags, value } = Given::read(given).ok()?;
-        // Leases have other numbers here.
+        // Lease identifiers are local to each peer.
         if tags.len() > TAGS_MAX || tags.iter().any(|&tag| is_lease(tag)) {
             return None;
         }
@@ -335,8 +349,9 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         Some(Answer { value, kept: if is_stored { kept } else { Kept::GivenAlone } })
     }
 
-    /// Answers a question of another peer with what is here, or with what `load` brings. That is given the key, and whether what
-    /// is here won't do.
+    /// Responds to another peer's request with the cached value, or with the result of `load`.
+    ///
+    /// `load` receives the key and whether it must bypass cached values.
     pub(super) async fn answer<L>(
         &self,
         shared: &Shared<V>,
@@ -347,7 +362,7 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
     {
         let now = || shared.registry().time().now().as_nanos();
         let (bytes, arrived) = (question.bytes().to_vec(), now());
-        // One that asks answers, too.
+        // A peer that sends requests is responsive again.
         self.silent().remove(&question.asker());
         let Ok(Wanted { codec, max_age, since, token, key }) = Wanted::read(&bytes) else {
             return;
@@ -364,11 +379,11 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         }
         let hash = shared.hash(key);
         let mut found = self.find(shared, (hash, key), arrived, max_age.min(since));
-        // Nobody here can say so exactly when a load began.
+        // Ages are not precise enough to show that a load began within such a short limit.
         if found.is_none() && since < nanos(EXACT) {
             return question.answer(YOURSELF.to_vec());
         }
-        // One that is under way may have begun too early, and then the next one does not.
+        // An in-flight load may have begun too early for the age limit, but the next one cannot.
         for _ in 0..if since == ANY { 1 } else { 2 } {
             if found.is_some() {
                 break;
@@ -379,7 +394,8 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
             };
             found = self.find(shared, (hash, key), arrived, since);
             if found.is_none() && since == ANY {
-                // It was not to be stored, or something came over it.
+                // The value was not stored, because the loader said so or an invalidation overtook
+                // it.
                 let (before, left, is_stored) = (0, ANY, false);
                 let given = Given { before, left, is_stored, tags: Vec::new(), value: &[] };
                 found = Some((loaded, given));
@@ -393,7 +409,7 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
         question.answer(answer.unwrap_or_else(|| YOURSELF.to_vec()));
     }
 
-    /// What is here, if it was loaded since so long before a question arrived.
+    /// Returns the cached value if its load began at most `max_age` before the request `arrived`.
     fn find(
         &self,
         shared: &Shared<V>,
@@ -419,7 +435,7 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Questions of other peers about this cache, from now on.
+    /// Starts listening for other peers' load requests for this cache.
     pub(crate) fn questions(&self) -> Listener {
         self.shared.loads_once.store(true, Relaxed);
         self.registry().rpc().listen(self.namespace())
@@ -453,7 +469,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         let Some(others) = &self.loading.terms.others else { return };
         let load = |key: Box<[u8]>, is_anew| async move {
             let hash = self.cache.shared.hash(&key);
-            // Who asked while that load was under way may be heard only now.
+            // A request that was sent during the failed load may arrive only after the failure.
             if self.lately(hash) == Lately::Failed {
                 let error = source_error("loading this key recently failed on another peer");
                 return Err(FetchError::Source(error));
@@ -464,17 +480,17 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     }
 }
 
-/// What any bytes may do as a question or an answer: nothing, or they come back as they were read.
+/// Fuzz target: checks that any bytes that decode as a request or a response round-trip.
 pub(crate) fn any_load(bytes: &[u8]) {
     if let Ok(wanted) = Wanted::read(bytes) {
-        assert_eq!(Wanted::read(&wanted.bytes()), Ok(wanted), "its own bytes");
+        assert_eq!(Wanted::read(&wanted.bytes()), Ok(wanted), "request must round-trip");
     }
     if let Ok(given) = Given::read(bytes) {
-        assert_eq!(Given::read(&given.bytes()[1..]), Ok(given), "its own bytes");
+        assert_eq!(Given::read(&given.bytes()[1..]), Ok(given), "response must round-trip");
     }
 }
 
-/// For loads without a runtime.
+/// Entry points for the simulator, which runs loads without a tokio runtime.
 #[cfg(feature = "planted")]
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     pub(crate) async fn ask_others(&self, others: &Others<V>, key: &[u8]) -> Option<Answer<V>> {
@@ -482,7 +498,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         others.ask(&self.shared, (self.shared.hash(key), key), None, never).await?.ok()
     }
 
-    /// The key that a question is about.
+    /// Returns the key that a load request asks for.
     pub(crate) fn asked_for(question: &Question) -> Vec<u8> {
         Wanted::read(question.bytes()).map(|wanted| wanted.key.to_vec()).unwrap_or_default()
     }

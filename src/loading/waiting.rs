@@ -11,20 +11,21 @@ use weft_cache::flight::{Landed, LoadFailure, Wait};
 use super::FetchError;
 use super::loader::Fault;
 
-/// A load under way, as its caller sees it.
+/// One caller's handle to an in-flight load.
 pub(super) struct Waiting<V> {
     pub(super) load: JoinHandle<Result<Landed<V>, LoadFailure<Fault>>>,
-    /// Whether the caller began it. It goes on then without him.
+    /// Whether this caller started the load. If so, the task keeps running when the caller is
+    /// cancelled.
     pub(super) is_new: bool,
-    /// Whether there was a value that can stand in.
+    /// Whether a stale value was available as a fallback.
     pub(super) has_stale: bool,
-    /// Until the caller waits no more.
+    /// Registers the wait until this handle is dropped, so that recursive loads are detected.
     pub(super) _wait: Option<Wait>,
 }
 
 impl<V> Waiting<V> {
     pub(super) async fn ended(&mut self) -> Result<Landed<V>, FetchError> {
-        // A task that is cancelled goes with its runtime.
+        // The task can only have been cancelled by the shutdown of its runtime.
         (&mut self.load).await.map_err(|_| FetchError::NoAnswer)?.map_err(FetchError::from)
     }
 }
@@ -37,16 +38,16 @@ impl<V> Drop for Waiting<V> {
     }
 }
 
-/// How long a caller waits where a stale value can stand in.
+/// Limits how long a caller waits for a load when a stale value is available.
 pub(super) struct Patience {
     pub(super) after: Option<Duration>,
-    /// In the runtime that has timers, wherever the caller is.
+    /// Runs on the cache's runtime, because the caller's executor may have no timers.
     pub(super) timer: Option<JoinHandle<()>>,
     pub(super) is_over: bool,
 }
 
 impl Patience {
-    /// What `ended` returns, or `None` when the time is up.
+    /// Returns the output of `future`, or `None` if the timeout elapses first.
     pub(super) async fn race<T>(
         &mut self,
         runtime: &Handle,

@@ -11,7 +11,7 @@ use pollster::block_on;
 
 use super::*;
 
-/// Runs something as it is dropped.
+/// A value that runs a callback when it is dropped.
 #[derive(Clone)]
 struct Value(Option<Arc<dyn Fn() + Send + Sync>>);
 
@@ -27,7 +27,8 @@ fn begin(cache: &Cache<Value>) -> Write<Value> {
     cache.begin_write("ann").try_now().unwrap()
 }
 
-/// A cache that stores nothing, as the first of its values that is dropped waits for the gate.
+/// Returns a cache whose drop backlog is full, because its first value's destructor blocks on
+/// `gate`.
 fn clogged(bench: &Bench, gate: &Arc<Mutex<()>>) -> Cache<Value> {
     let cache = bench.builder("users").max_weight(1, |_, _| 1).build().unwrap();
     let gate = Arc::clone(gate);
@@ -41,7 +42,7 @@ fn clogged(bench: &Bench, gate: &Arc<Mutex<()>>) -> Cache<Value> {
 
 #[test]
 fn while_too_many_values_wait_a_call_drops_its_own_as_its_last_step() {
-    /// Records that a call publishes, handles of the cache that are left when it ends, and the call.
+    /// The number of records published, the number of handles left afterwards, and the call.
     type Case = (usize, usize, fn(Cache<Value>, Value));
     let cases: [Case; 7] = [
         (1, 0, |cache, value| {
@@ -75,7 +76,7 @@ fn while_too_many_values_wait_a_call_drops_its_own_as_its_last_step() {
             block_on(written).unwrap().0 = None;
         }),
         (0, 1, |cache, value| {
-            // One of two callers gives up when their load has ended.
+            // One of two callers is cancelled after their shared load has completed.
             let load = async move || {
                 tokio::task::yield_now().await;
                 Ok::<_, Infallible>(value)
@@ -84,7 +85,7 @@ fn while_too_many_values_wait_a_call_drops_its_own_as_its_last_step() {
             assert!(gives_up.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             let other = cache.get_or_load("ann", async || Ok::<_, Infallible>(Value(None)));
             block_on(other).unwrap().0 = None;
-            assert!(cache.get("ann").is_none(), "not stored");
+            assert!(cache.get("ann").is_none(), "the value must not be stored");
             drop(gives_up);
         }),
     ];
@@ -95,13 +96,13 @@ fn while_too_many_values_wait_a_call_drops_its_own_as_its_last_step() {
         let (dropped, caller) = (Arc::new(AtomicUsize::new(0)), thread::current().id());
         let (count, world) = (Arc::clone(&dropped), Arc::clone(&bench));
         let value = Value(Some(Arc::new(move || {
-            // A panic would go no further than the call; what counts is whether it ends well.
+            // The call catches a panic here, so the counter shows whether the assertions passed.
             assert_eq!(thread::current().id(), caller);
             assert_eq!((world.queue().len(), world.queue().in_use()), (records, records));
-            // The keeper of the caches may just be looking at this one.
+            // The housekeeper may briefly hold a reference to the cache.
             let begin = Instant::now();
             while world.registry.stats().len() != handles {
-                assert!(begin.elapsed() < PATIENCE, "a handle is left");
+                assert!(begin.elapsed() < PATIENCE, "a handle was not released");
                 thread::yield_now();
             }
             count.fetch_add(1, SeqCst);

@@ -9,7 +9,7 @@ use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 
 use super::*;
 
-/// Half of them write, half of them look.
+/// Half of the threads write and half read.
 const THREADS: usize = 64;
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 const WRITES_EACH: usize = 50;
@@ -67,9 +67,13 @@ fn what_can_not_be_a_group_is_refused_and_changes_nothing() {
     let (len, max) = (GROUP_BYTES_MAX + 1, GROUP_BYTES_MAX);
     assert_eq!(refused(vec![vec![0; max], vec![1]]), PublishError::GroupBytes { len, max });
     let names = |count| KEYS[..count].iter().map(|key| key.as_bytes().to_vec()).collect();
-    assert_eq!(refused(names(5)), PublishError::TooManyWrites { max: 4 }, "half of the places");
+    assert_eq!(
+        refused(names(5)),
+        PublishError::TooManyWrites { max: 4 },
+        "writes may use half of the slots"
+    );
     (0..5).for_each(|_| users.invalidate("bob").try_now().unwrap());
-    assert_eq!(refused(names(4)), PublishError::Backpressure, "there is room for three");
+    assert_eq!(refused(names(4)), PublishError::Backpressure, "only three slots are free");
     assert_eq!((users.get("ann"), bench.queue().in_use()), (Some(0), 5));
 }
 
@@ -85,7 +89,10 @@ fn a_local_cache_and_the_mesh_have_nothing_to_do_with_each_other() {
     users.begin_write_all(["bob"]).try_now().unwrap().insert([Some(2)]);
     users.invalidate("bob").try_now().unwrap();
     assert_eq!(bench.published(), []);
-    assert!(bench.registry.cache_named("users").is_none(), "records of others find none");
+    assert!(
+        bench.registry.cache_named("users").is_none(),
+        "remote records must not find a local cache"
+    );
     bench.registry.flush(&Touched::everything(), true);
     assert_eq!(users.get_many(["ann", "bob"]), [Some(1), None]);
     by_name(&bench, "users", "ann").unwrap();
@@ -93,7 +100,7 @@ fn a_local_cache_and_the_mesh_have_nothing_to_do_with_each_other() {
     let error = CacheError::Local { namespace: "users".into(), is_local: true };
     assert_eq!(build(false).unwrap_err(), error);
     drop(users);
-    assert!(build(false).is_ok(), "the name is free again");
+    assert!(build(false).is_ok(), "the namespace must be free again");
 }
 
 #[test]
@@ -115,7 +122,7 @@ fn a_transaction_whose_condition_does_not_hold_changes_nothing_and_says_what_the
     assert_eq!(
         changes(first).commit(),
         Err(conflict("ann")),
-        "the same value, and another version"
+        "rewriting the same value must change the version"
     );
     assert_eq!(
         conflict("ann").to_string(),
@@ -143,7 +150,7 @@ fn where_peers_share_a_namespace_no_transaction_is_done() {
     assert_eq!((users.get("ann"), bench.published()), (None, vec![]));
 }
 
-/// Half of the threads change, the others look until that is done.
+/// Runs `change` on half of the threads, and `check` on the others until all changes are done.
 fn storm(change: impl Fn(usize) + Sync, look: impl Fn() + Sync) {
     let writing = AtomicUsize::new(THREADS / 2);
     thread::scope(|scope| {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A cache on each of two peers; what one publishes is applied by the other, as its loop would.
+/// Two peers, with records delivered by hand from the local one to the remote one.
 struct Pair {
     here: Bench,
     there: Bench,
@@ -13,7 +13,8 @@ impl Pair {
         Self { here: Bench::with_queue(8), there: Bench::with_queue(8) }
     }
 
-    /// Returns what travelled: kind, text and reason.
+    /// Applies the published records on the remote peer, and returns their kinds, payloads and
+    /// reasons.
     fn carry(&self) -> Vec<(RecordKind, Option<String>, Option<String>)> {
         let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
         let carried = self.here.published().into_iter().map(|outgoing| {
@@ -55,7 +56,7 @@ fn fill(users: &Cache<u8>) {
 #[test]
 fn each_kind_drops_what_it_names_on_both_peers_and_nothing_else() {
     type Call = fn(&Cache<u8>) -> Result<(), PublishError>;
-    /// What is done, what is left, and what travels.
+    /// The call, the keys that remain, and the published records.
     type Case = (Call, &'static [&'static str], &'static [(RecordKind, Option<&'static str>)]);
     let calls: [Case; 7] = [
         (
@@ -180,12 +181,16 @@ fn a_lease_is_granted_kept_alive_and_ended_on_both_peers() {
     assert!(!hang(&here) && !hang(&there));
     let write = here.begin_write("ann").try_now().unwrap();
     lease.grant(MINUTE + Duration::from_micros(1)).try_now().unwrap();
-    assert_eq!(write.insert_with_options(1, &options), Written::NoLease, "begun before the lease");
+    assert_eq!(
+        write.insert_with_options(1, &options),
+        Written::NoLease,
+        "the write began before the grant"
+    );
     assert!(hang(&here) && !hang(&there));
     let says = |text: &str| (RecordKind::Lease, Some(text.to_owned()), None);
     assert_eq!(pair.carry(), [says("60000 login: 42"), (RecordKind::Key, None, None)]);
     assert!(hang(&there));
-    // Whoever knows it keeps it alive, or ends it.
+    // Any peer that knows the lease can renew or revoke it.
     there.lease("login: 42").keep_alive().blocking().unwrap();
     assert_eq!(pair.there.published()[0].text.as_deref(), Some(&b"60000 login: 42"[..]));
     lease.revoke().try_now().unwrap();

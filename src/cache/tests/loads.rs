@@ -14,7 +14,7 @@ use super::*;
 
 type Loaded = Result<u64, LoadError<&'static str>>;
 
-/// A caller whose load tells when it begins and ends when it is told.
+/// A caller whose load signals when it starts, and completes when the test sends its result.
 struct Held {
     begun: oneshot::Receiver<()>,
     end: oneshot::Sender<Result<u64, &'static str>>,
@@ -28,7 +28,7 @@ fn hold(cache: &Cache<u64>) -> Held {
     let caller = tokio::spawn(async move {
         let load = async move || {
             begins.send(()).unwrap();
-            ended.await.expect("the load panics")
+            ended.await.expect("intentional loader panic")
         };
         cache.get_or_load("ann", load).await
     });
@@ -36,21 +36,21 @@ fn hold(cache: &Cache<u64>) -> Held {
 }
 
 async fn begun(held: &mut Held) {
-    timeout(PATIENCE, &mut held.begun).await.expect("the load does not begin").unwrap();
+    timeout(PATIENCE, &mut held.begun).await.expect("the load should start").unwrap();
 }
 
 async fn came(caller: JoinHandle<Loaded>) -> Loaded {
-    timeout(PATIENCE, caller).await.expect("the caller hangs").unwrap()
+    timeout(PATIENCE, caller).await.expect("the caller should finish").unwrap()
 }
 
-/// Lets every task go as far as it can.
+/// Yields until all tasks are blocked.
 async fn settle() {
     for _ in 0..20 {
         yield_now().await;
     }
 }
 
-/// A load that has begun, and callers who wait for it.
+/// Starts a load, and then `callers` more callers that join it.
 async fn waiting(cache: &Cache<u64>, callers: usize) -> (Held, Vec<JoinHandle<Loaded>>) {
     let mut first = hold(cache);
     begun(&mut first).await;
@@ -100,7 +100,7 @@ async fn a_slow_load_serves_who_comes_last_though_all_before_give_up() {
     }
     slow.end.send(Ok(1)).unwrap();
     assert_eq!(came(waits).await, Ok(1));
-    assert!(others.iter_mut().all(|begun| begun.try_recv().is_err()), "one load");
+    assert!(others.iter_mut().all(|begun| begun.try_recv().is_err()), "only one load should start");
     assert_eq!((cache.get("ann"), cache.flights()), (Some(1), 0));
 }
 
@@ -143,7 +143,7 @@ async fn a_caller_that_does_not_poll_its_future_holds_nobody_up() {
     let first = poll_fn(|context| Poll::Ready(unpolled.as_mut().poll(context))).await;
     assert!(first.is_pending());
     let other = timeout(PATIENCE, cache.get_or_load("ann", load)).await;
-    assert_eq!(other.expect("it waits for the first"), Ok(1));
+    assert_eq!(other.expect("the second caller should not wait for the first"), Ok(1));
     assert_eq!(unpolled.await, Ok(1));
 }
 
@@ -186,7 +186,11 @@ async fn nobody_joins_a_load_that_is_too_old_for_the_caches_bound() {
         let cache = bench.builder("users").max_staleness(Duration::ZERO).build().unwrap();
         let (first, mut second) = (waiting(&cache, 0).await.0, hold(&cache));
         settle().await;
-        assert_eq!(second.begun.try_recv().is_err(), shares, "nothing older than the call");
+        assert_eq!(
+            second.begun.try_recv().is_err(),
+            shares,
+            "a load may be joined only within the bound"
+        );
         first.end.send(Ok(1)).unwrap();
         let _ = second.end.send(Ok(2));
         assert_eq!(came(first.caller).await, Ok(1));
@@ -233,7 +237,7 @@ fn a_reservation_knows_what_has_overtaken_it() {
     assert!(reservation.is_overtaken());
 }
 
-/// What a loader makes of the load that it asks for.
+/// Loads `key` from within another loader.
 async fn through(cache: Cache<u64>, key: &'static str) -> Result<u64, LoadError<Infallible>> {
     cache.get_or_load(key, async || Ok(1)).await
 }
@@ -251,7 +255,7 @@ async fn loaders_may_load_but_not_what_waits_for_them() {
             LoadError::<Infallible>::Recursive
         })
     });
-    let asked = timeout(PATIENCE, asked).await.expect("it waits for itself");
+    let asked = timeout(PATIENCE, asked).await.expect("the recursive load should not deadlock");
     assert_eq!(asked, Err(LoadError::Loader(Arc::new(LoadError::Recursive))));
     assert_eq!((users.flights(), pages.flights()), (0, 0));
 }
@@ -270,16 +274,16 @@ async fn loads_that_would_wait_for_each_other_are_told() {
                     let never = pending::<Result<u64, Arc<LoadError<Infallible>>>>;
                     match inner.get_or_load(other, never).await {
                         Err(LoadError::Recursive) => Ok::<u64, Arc<LoadError<Infallible>>>(1),
-                        other => Ok(other.expect("the other load ends well") + 1),
+                        other => Ok(other.expect("the other load should succeed") + 1),
                     }
                 };
-                cache.get_or_load(key, load).await.expect("it ends well")
+                cache.get_or_load(key, load).await.expect("the load should succeed")
             })
         };
         let (ann, bob) = (ask("ann", "bob"), ask("bob", "ann"));
-        let ann = timeout(PATIENCE, ann).await.expect("they wait for each other").unwrap();
-        let bob = timeout(PATIENCE, bob).await.expect("they wait for each other").unwrap();
-        assert_eq!(ann + bob, 3, "one was refused, the other got its value");
+        let ann = timeout(PATIENCE, ann).await.expect("the loads should not deadlock").unwrap();
+        let bob = timeout(PATIENCE, bob).await.expect("the loads should not deadlock").unwrap();
+        assert_eq!(ann + bob, 3, "one load should be rejected and the other should get its value");
         cache.invalidate_all().try_now().unwrap();
     }
     assert_eq!(cache.flights(), 0);
@@ -312,7 +316,7 @@ async fn callers_that_give_up_leave_nothing_behind() {
     assert_eq!((cache.flights(), cache.len(), Arc::strong_count(&held)), (0, 0, 1));
 }
 
-/// A load in a fork, of key 1, whose loader asks for this key.
+/// Loads key 1 as a forked child would, with a loader that in turn loads `key`.
 async fn asks_for(key: u64) -> Result<u8, LoadFailure<()>> {
     alone((1, KeyHash(1)), async move || {
         alone((1, KeyHash(key)), async || Ok(2)).await.map_err(|_: LoadFailure<()>| ())
@@ -331,7 +335,7 @@ async fn a_loader_can_say_more_than_a_value() {
     let cache = Bench::standalone().cache::<u64>("users");
     let once = async |_: Load<u64>| Ok::<_, Infallible>(Answer::not_stored(1));
     assert_eq!(cache.get_or_load_with("ann", once).await, Ok(1));
-    assert_eq!(cache.get("ann"), None, "it was for who asked");
+    assert_eq!(cache.get("ann"), None, "the value must not be stored");
     let tagged = async |load: Load<u64>| {
         assert_eq!((load.key(), load.stale()), (&b"ann"[..], None));
         Ok::<_, Infallible>(Answer::with_options(2, EntryOptions::new().tag("team")))

@@ -1,4 +1,4 @@
-//! Caches on a queue without a loop: what is stored, what is published, who loads.
+//! Tests of caches on a publish queue with no event loop, and the fixture that they share.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -29,10 +29,10 @@ mod pushes;
 mod states;
 mod writes;
 
-/// Far longer than anything here takes; a test that waits this long has found a hang.
+/// Far longer than any test takes, so reaching it indicates a hang.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a mesh gives to its caches.
+/// The parts of a mesh that its caches need.
 struct Bench {
     registry: Arc<Registry>,
     queue: Option<Arc<PublishQueue>>,
@@ -84,7 +84,7 @@ impl Bench {
         }
     }
 
-    /// As the loop does with another peer's records.
+    /// Applies an invalidation of `key` from another peer, as the event loop would.
     fn arrives(&self, name: &str, key: &str) {
         let KeyHash(hash) = self.hasher.hash(key.as_bytes());
         self.registry.cache_named(name).unwrap().apply(Invalidation::Keys(&[hash]));
@@ -103,7 +103,7 @@ async fn fills_and_local_invalidations_publish_nothing() {
     assert_eq!(bench.published(), []);
 }
 
-/// An invalidation by name, as a mesh's handle makes it.
+/// Invalidates `key` by namespace name, as `Mesh` does.
 fn by_name(bench: &Bench, name: &str, key: &str) -> Result<(), PublishError> {
     let (registry, publisher) = (&bench.registry, &bench.publisher());
     Invalidate::key(Target { publisher, registry, space: Named::Name(name) }, key).try_now()
@@ -145,12 +145,12 @@ fn the_last_handle_frees_the_cache_and_its_records_go_out_all_the_same() {
     assert_eq!((Arc::strong_count(&value), bench.registry.stats().len()), (2, 1));
     drop(other);
     assert_eq!(bench.published(), [bench.record("ann")]);
-    // The keeper of the caches may just be looking at this one.
+    // The housekeeper may briefly hold a reference to the cache.
     while (Arc::strong_count(&value), bench.registry.stats().len()) != (1, 0) {
         std::thread::yield_now();
     }
     assert!(bench.registry.cache_named("users").is_none());
-    let again = bench.cache::<String>("users"); // of another type now
+    let again = bench.cache::<String>("users"); // The namespace can now have another value type.
     again.begin_write("ann").try_now().unwrap().insert("Ann".to_owned());
     assert_eq!(bench.published(), [bench.record("ann")]);
 }
@@ -172,7 +172,7 @@ fn names_are_not_used_up_with_a_cache_or_without() {
     assert!(bench.registry.cache_named("never named").is_none());
 }
 
-/// Kilobytes of memory that this process has in use.
+/// Returns the resident memory of this process in kilobytes.
 #[cfg(target_os = "linux")]
 fn resident() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -186,7 +186,7 @@ fn a_cache_costs_what_it_holds() {
     const CACHES: usize = 300;
     let bench = Bench::standalone();
     drop(bench.cache::<u64>("first"));
-    // The second time the allocator has old memory to give.
+    // In the second round, the allocator reuses freed memory.
     for _ in 0..2 {
         let before = resident();
         let caches: Vec<_> = (0..CACHES).map(|n| bench.cache(&n.to_string())).collect();
@@ -217,7 +217,7 @@ fn a_weigher_that_panics_leaves_nothing_half_done() {
     use std::panic::{AssertUnwindSafe, catch_unwind};
     let bench = Bench::with_queue(2);
     let weigh = |_: &[u8], value: &u32| {
-        assert!(*value < 9, "as a weigher may");
+        assert!(*value < 9, "intentional weigher panic");
         1
     };
     let cache = bench.builder("users").max_weight(10, weigh).build().unwrap();
@@ -226,7 +226,11 @@ fn a_weigher_that_panics_leaves_nothing_half_done() {
     assert_eq!((cache.get("ann"), bench.published().len()), (Some(1), 0));
     let write = cache.begin_write("ann").try_now().unwrap();
     assert!(catch_unwind(AssertUnwindSafe(|| write.insert(9))).is_err());
-    assert_eq!((cache.get("ann"), bench.published().len()), (None, 1), "invalidated everywhere");
+    assert_eq!(
+        (cache.get("ann"), bench.published().len()),
+        (None, 1),
+        "the write must invalidate on all peers"
+    );
     assert_eq!(bench.queue().in_use(), 0);
 }
 
@@ -241,7 +245,7 @@ fn other_peers_records_reach_the_cache_of_their_namespace() {
     assert_eq!((users.get("ann"), users.get("bob"), pages.get("ann")), (None, Some(2), Some(1)));
     bench.registry.flush(&Touched::everything(), true);
     assert_eq!((users.get("bob"), pages.get("ann")), (None, None));
-    // The keeper of the caches may be sweeping too, and then has a part in hand.
+    // The housekeeper may be sweeping part of the table concurrently.
     while !(users.is_empty() && pages.is_empty()) {
         bench.registry.housekeep();
     }
@@ -269,7 +273,7 @@ fn a_flush_of_shards_drops_and_fences_those_and_no_others() {
         assert_eq!((users.get(key).is_none(), pages.get(key)), (hit(&key), Some(1)));
     }
     for (key, reservation) in under_way {
-        assert_eq!(reservation.fill(2), !hit(&key), "a load that began before the flush");
+        assert_eq!(reservation.fill(2), !hit(&key), "only loads in flushed shards are fenced");
     }
     bench.registry.flush(&Touched::everything(), true);
     assert!(keys.iter().all(|key| users.get(key).is_none() && pages.get(key).is_none()));
@@ -280,9 +284,9 @@ fn a_cache_whose_last_handle_is_gone_is_not_found_again() {
     let bench = Bench::standalone();
     let (users, other) = (bench.cache::<u64>("users"), bench.cache::<u64>("users"));
     assert!(users.reserve("ann").fill(1));
-    assert_eq!(other.get("ann"), Some(1), "two handles are one cache");
+    assert_eq!(other.get("ann"), Some(1), "handles must share entries");
     assert!(bench.builder::<String>("users").build().is_err());
-    // As the loop and the housekeeper do for a moment.
+    // Hold a reference that is not a handle, as the event loop and the housekeeper do briefly.
     let shared = bench.registry.cache_named("users").unwrap();
     drop((users, other));
     let again = bench.cache::<u64>("users");
@@ -290,7 +294,7 @@ fn a_cache_whose_last_handle_is_gone_is_not_found_again() {
     assert!(again.reserve("ann").fill(2));
     drop(shared);
     bench.arrives("users", "ann");
-    assert_eq!(again.get("ann"), None, "it is the one that is told");
+    assert_eq!(again.get("ann"), None, "invalidations must reach the new cache");
 }
 
 #[test]

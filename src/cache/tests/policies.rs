@@ -5,8 +5,8 @@ use super::*;
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn ends(cache: &Cache<u32>, key: &str) -> Option<Duration> {
-    let ends = cache.with(key, |entry| entry.expires_in()).expect("it is there")?;
-    // Sums of ticks.
+    let ends = cache.with(key, |entry| entry.expires_in()).expect("the key should be cached")?;
+    // Round away the granularity of the cache's clock.
     Some(Duration::from_secs(ends.as_secs_f64().round() as u64))
 }
 
@@ -27,9 +27,9 @@ fn the_most_special_policy_of_a_key_holds() {
     assert_eq!(ends(&users, "user:9"), Some(HOUR));
     let options = EntryOptions::new().ttl(5 * HOUR);
     assert!(users.reserve("user:9").fill_with_options(7, &options));
-    assert_eq!(ends(&users, "user:9"), Some(5 * HOUR), "what a value says comes first");
+    assert_eq!(ends(&users, "user:9"), Some(5 * HOUR), "entry options must override the policy");
     users.set_policies([("user:*", ttl(4))]).unwrap();
-    assert_eq!(ends(&users, "user:7"), Some(HOUR), "as it was stored");
+    assert_eq!(ends(&users, "user:7"), Some(HOUR), "existing entries must keep their TTL");
     assert!(users.reserve("user:7:cart").fill(7));
     assert_eq!(ends(&users, "user:7:cart"), Some(4 * HOUR));
 }
@@ -51,7 +51,7 @@ fn what_a_policy_does_not_say_is_as_the_cache_has_it() {
     assert_eq!(numbers(&users, "draft:1"), 0);
     assert!([numbers(&users, "news:1"), numbers(&users, "page:1")].iter().all(|of| *of != draft));
     users.set_policies([("draft:*", plain)]).unwrap();
-    assert_eq!(numbers(&users, "draft:1"), draft, "as it had before");
+    assert_eq!(numbers(&users, "draft:1"), draft, "the pattern must get its previous index");
     for round in 0..3 {
         let many: Vec<String> = (0..255).map(|number| format!("{round}:{number}")).collect();
         users.set_policies(many.iter().map(|key| (key, plain))).unwrap();
@@ -77,7 +77,7 @@ fn keys_that_stay_here_are_not_published() {
     assert_eq!(bench.published(), [bench.record("ann")]);
     assert!(users.reserve("draft:1").fill(7));
     bench.arrives("users", "draft:1");
-    assert_eq!(users.get("draft:1"), None, "others may have something to say of it");
+    assert_eq!(users.get("draft:1"), None, "remote invalidations must still apply");
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn named(version: u64, name: &str) -> Versioned<String> {
     Versioned::new(version, name.to_owned())
 }
 
-/// As the loop does with another peer's records, and then the thread that reads values.
+/// Applies a push record as the event loop would, and waits until the value has been decoded.
 fn arrives(names: &Names, text: &[u8]) {
     let push = PushRecord::read(text).unwrap();
     let shared = Arc::clone(&names.shared);
@@ -28,7 +28,7 @@ fn arrives(names: &Names, text: &[u8]) {
     is_done.recv_timeout(PATIENCE).unwrap();
 }
 
-/// The same bytes under another name.
+/// The [`Raw`] encoding under a different codec name.
 struct Other;
 
 impl Codec<String> for Other {
@@ -57,11 +57,11 @@ fn a_written_value_replaces_an_older_one_on_other_peers() {
     };
     let ann = text("Ann");
     arrives(&reader, &ann);
-    assert_eq!(reader.get("ann"), None, "nobody asks for it there");
+    assert_eq!(reader.get("ann"), None, "an uncached key must not be stored");
     assert!(reader.reserve("ann").fill(named(1, "Anna")));
     arrives(&reader, &ann);
     assert_eq!(reader.get("ann"), Some(named(2, "Ann")));
-    // What can't be read, or is written otherwise, only drops the key.
+    // A value that cannot be decoded, or that uses another codec, only invalidates the key.
     let broken = PushRecord { version: 3, value: b"\xff", ..PushRecord::read(&ann).unwrap() };
     arrives(&reader, &broken.text().unwrap());
     assert_eq!((reader.get("ann"), reader.stats().replaced), (None, 1));
@@ -89,7 +89,7 @@ fn what_can_be_no_value_elsewhere_travels_as_an_invalidation() {
     let (overtaken, write) = (begin(), begin());
     write.insert(named(5, "Ann"));
     overtaken.insert(named(4, "Anna"));
-    assert_eq!(kind(), RecordKind::Key, "here it is not stored either");
+    assert_eq!(kind(), RecordKind::Key, "an overtaken write must not be pushed");
     drop(begin());
     assert_eq!(kind(), RecordKind::Key);
 }

@@ -7,8 +7,8 @@ use tokio::sync::oneshot;
 use super::*;
 use CoherenceState::{Degraded, Exclusive, Invalid, Pending, Shared, Syncing};
 
-/// The states of a key after each event: `f` fills, `i` invalidates, `s` does so softly, `l` begins a load, `e` ends the oldest one, and
-/// `x` has it fail.
+/// Returns the state of `key` after each event: `f` fills, `i` invalidates, `s` invalidates softly,
+/// `l` starts a load, `e` completes the oldest load, and `x` fails it.
 fn states(key: &'static str, events: &str) -> Vec<CoherenceState> {
     let builder = Bench::standalone().builder::<u8>("users").stale_while_revalidate(true);
     let cache = builder.policy("own", Policy::new().local()).build().unwrap();

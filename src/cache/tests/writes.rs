@@ -42,13 +42,13 @@ fn a_write_that_another_peers_record_overtakes_only_invalidates() {
     let users = bench.cache("users");
     let write = users.begin_write("ann").try_now().unwrap();
     bench.arrives("users", "ann");
-    assert!(users.reserve("ann").fill(2), "what the source has since then");
+    assert!(users.reserve("ann").fill(2), "a fill after the invalidation must be stored");
     assert_eq!((write.insert(1), users.get("ann")), (Written::Overtaken, None));
     let write = users.begin_write("ann").try_now().unwrap();
     users.invalidate_tag("staff").local().unwrap();
     let options = EntryOptions::new().tag("staff");
     assert_eq!(write.insert_with_options(1, &options), Written::Overtaken);
-    assert_eq!(bench.published().len(), 2, "the source has changed all the same");
+    assert_eq!(bench.published().len(), 2, "overtaken writes must still publish");
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_write_that_is_not_ended_invalidates_unless_it_is_cancelled() {
     let write = begin();
     let panics = catch_unwind(AssertUnwindSafe(|| {
         let _write = write;
-        panic!("as the application does between commit and insert");
+        panic!("intentional panic between commit and insert");
     }));
     assert!(panics.is_err());
     assert_eq!((users.get("ann"), bench.published()), (None, vec![bench.record("ann")]));
@@ -112,7 +112,11 @@ fn writes_that_never_end_leave_room_for_the_others() {
     let users = bench.cache("users");
     let begin = || users.begin_write("ann").blocking();
     let leaked: Vec<_> = (0..4).map(|_| begin().unwrap()).collect();
-    assert_eq!(begin().unwrap_err(), PublishError::TooManyWrites { max: 4 }, "nobody waits for it");
+    assert_eq!(
+        begin().unwrap_err(),
+        PublishError::TooManyWrites { max: 4 },
+        "must fail instead of blocking"
+    );
     (0..4).for_each(|_| users.invalidate("bob").try_now().unwrap());
     assert_eq!(users.invalidate("bob").try_now(), Err(PublishError::Backpressure));
     assert_eq!(bench.published().len(), 4);
@@ -125,7 +129,7 @@ async fn who_awaits_room_blocks_no_thread_and_is_called_when_there_is_some() {
     let bench = Bench::with_queue(1);
     let users = bench.cache::<u8>("users");
     users.invalidate("ann").await.unwrap();
-    // On this one thread; no runtime is asked for anything.
+    // Everything runs on this thread, and no task is spawned.
     let mut waits = std::pin::pin!(async {
         users.invalidate_keys(["bob", "cat"]).await.unwrap();
         users.begin_write("dan").await.unwrap().insert(1)
@@ -145,9 +149,9 @@ fn a_write_that_ends_after_the_mesh_has_left_is_not_stored() {
     let (in_time, late, later) = (begin(), begin(), begin());
     let queue = bench.queue();
     queue.close();
-    assert!(!queue.is_done(false), "it waits for writes");
+    assert!(!queue.is_done(false), "the queue must wait for in-flight writes");
     assert_eq!(in_time.insert(1), Written::Stored);
-    assert!(!queue.is_done(true), "what is published goes out first");
+    assert!(!queue.is_done(true), "queued records must be sent first");
     assert_eq!(bench.published(), [bench.record("ann")]);
     assert!(queue.is_done(true));
     assert_eq!((late.insert(2), users.get("ann")), (Written::Unpublished, None));
@@ -173,7 +177,7 @@ fn a_refused_call_changes_nothing() {
     assert_eq!(users.begin_write("ann").blocking().unwrap_err(), PublishError::Closed);
     assert_eq!(users.invalidate("ann").blocking(), Err(PublishError::Closed));
     assert_eq!(users.get("ann"), Some(1));
-    assert!(load.fill(2), "it overtakes no load either");
+    assert!(load.fill(2), "a rejected call must not overtake loads");
     assert_eq!(bench.published(), ["bob", "cat"].map(|key| bench.record(key)));
 }
 
@@ -218,12 +222,12 @@ fn a_write_that_outlives_the_last_handle_ends_in_the_cache_that_its_name_has() {
     assert_eq!((write.insert(2), users.get("ann")), (Written::Stored, Some(2)));
 }
 
-/// A key that panics when it is asked for its bytes once too often.
+/// A key whose `as_ref` panics once a shared budget of calls is used up.
 struct Touchy<'a>(&'a str, &'a AtomicUsize);
 
 impl AsRef<[u8]> for Touchy<'_> {
     fn as_ref(&self) -> &[u8] {
-        assert!(self.1.fetch_sub(1, SeqCst) > 0, "asked too often");
+        assert!(self.1.fetch_sub(1, SeqCst) > 0, "intentional panic: call budget exhausted");
         self.0.as_bytes()
     }
 }

@@ -21,13 +21,13 @@ use crate::registry::Registry;
 use crate::types::CacheError;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Far longer than anything here takes; a test that waits this long has found a hang.
+/// Far longer than any test takes, so reaching it indicates a hang.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A source whose answers the test lets go one by one, and the cache's clock.
+/// A mock source whose responses the test releases one at a time, with the cache's clock.
 #[derive(Clone)]
 struct Source {
-    /// One for each answer that may go.
+    /// One permit for each response that may be returned.
     answers: Arc<Semaphore>,
     asked: Arc<AtomicU64>,
     is_down: Arc<AtomicU64>,
@@ -45,7 +45,7 @@ impl Source {
         }
     }
 
-    /// One that always answers at once.
+    /// Creates a source that always responds immediately.
     fn open() -> Self {
         let source = Self::new();
         source.answers.add_permits(1_000_000);
@@ -60,7 +60,7 @@ impl Source {
         CacheBuilder::new("users", registry, publisher)
     }
 
-    /// How often it was asked, with that number.
+    /// Waits for a permit, and returns the sequence number of this request.
     async fn answer(self) -> io::Result<u64> {
         let number = self.asked.fetch_add(1, SeqCst) + 1;
         self.answers.acquire().await.unwrap().forget();
@@ -81,14 +81,14 @@ impl Source {
     }
 }
 
-/// Lets tasks run until something holds.
+/// Yields to other tasks until `condition` holds.
 async fn until(holds: impl Fn() -> bool) {
     let turns = async {
         while !holds() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, turns).await.expect("it comes to hold");
+    timeout(PATIENCE, turns).await.expect("the condition should become true");
 }
 
 #[tokio::test]
@@ -113,9 +113,9 @@ async fn a_source_that_is_down_is_asked_once_in_a_while_and_nobody_sees_it_withi
     assert_eq!(users.fetch("ann").await.unwrap(), 1);
     source.is_down.store(1, SeqCst);
     source.pass(11 * SECOND);
-    assert_eq!(users.get("ann"), None, "it has expired");
+    assert_eq!(users.get("ann"), None, "the entry should have expired");
     let stale = Loaded { value: 1, stale: Some(Stale::SourceFailed) };
-    // Ten seconds of readers: at its begin, and every five.
+    // Ten seconds of reads query the source once at the start, then every five seconds.
     for _ in 0..100 {
         assert_eq!(users.fetch_marked("ann").await.unwrap(), stale);
         source.pass(SECOND / 10);
@@ -124,11 +124,14 @@ async fn a_source_that_is_down_is_asked_once_in_a_while_and_nobody_sees_it_withi
     let stats = users.stats();
     assert_eq!((stats.loads, stats.loads_failed, stats.stale), (3, 2, 100));
     source.pass(50 * SECOND);
-    assert!(matches!(users.fetch("ann").await, Err(FetchError::Source(_))), "its grace is over");
+    assert!(
+        matches!(users.fetch("ann").await, Err(FetchError::Source(_))),
+        "the grace period should be over"
+    );
     source.is_down.store(0, SeqCst);
     let fresh = users.fetch_marked("ann").await.unwrap();
     assert_eq!(fresh.stale, None);
-    // What is invalidated is gone, whatever the source does.
+    // An invalidated value is never served, even if the source is down.
     source.pass(11 * SECOND);
     source.is_down.store(1, SeqCst);
     assert!(users.fetch("ann").await.is_ok());
@@ -147,7 +150,8 @@ async fn whoever_would_wait_too_long_has_the_stale_value_and_the_load_goes_on() 
     assert_eq!(users.fetch_marked("ann").await.unwrap(), slow);
     source.answers.add_permits(1);
     until(|| users.get("ann") == Some(1)).await;
-    // An invalidation in between wins: nobody has the old value, and what was loaded before it is not stored.
+    // After an invalidation during the load, the stale value is not served and the result is not
+    // stored.
     source.pass(11 * SECOND);
     let caller = users.clone();
     let caller = tokio::spawn(async move { caller.fetch_marked("ann").await.unwrap() });
@@ -173,7 +177,11 @@ async fn a_key_in_use_is_loaded_anew_before_it_expires_once_in_a_period() {
         assert_eq!(source.asked(), period);
         source.pass(2 * SECOND);
         for _ in 0..1_000 {
-            assert_eq!(users.fetch("ann").now_or_never().unwrap().unwrap(), period, "no waiting");
+            assert_eq!(
+                users.fetch("ann").now_or_never().unwrap().unwrap(),
+                period,
+                "a refresh must not block reads"
+            );
         }
         until(|| users.get("ann") == Some(period + 1)).await;
         assert_eq!(source.asked(), period + 1);
@@ -199,7 +207,7 @@ async fn no_more_loads_run_at_a_time_than_may() {
     assert!(all.iter().all(Result::is_ok));
 }
 
-/// Loads many keys in one go; the one that is `bad` not at all.
+/// A batch loader that counts its batches and fails for the key `bad`.
 struct Bulk(Arc<AtomicU64>);
 
 impl Loader<String> for Bulk {
@@ -237,7 +245,7 @@ async fn what_is_missing_of_many_keys_is_loaded_together() {
     assert!(users.fetch_many(["ann", "bob"]).await.iter().all(Result::is_ok));
     assert_eq!(calls.load(SeqCst), 1);
     assert!(users.fetch_many(["1", "2", "3", "4"]).await.iter().all(Result::is_ok));
-    assert_eq!(calls.load(SeqCst), 3, "as many as it takes at a time");
+    assert_eq!(calls.load(SeqCst), 3, "four keys should take two batches");
 }
 
 #[tokio::test(start_paused = true)]
@@ -249,7 +257,7 @@ async fn every_way_for_a_load_to_fail_has_an_answer_and_wedges_nothing() {
         let users = Arc::clone(&users);
         async move {
             match &*load.text() {
-                "panics" => panic!("as loaders do"),
+                "panics" => panic!("intentional loader panic"),
                 "hangs" => std::future::pending().await,
                 "asks itself" => Ok(users.get().unwrap().fetch("asks itself").await?),
                 _ => Ok::<u64, Box<dyn Error + Send + Sync>>(7),
@@ -269,7 +277,7 @@ async fn every_way_for_a_load_to_fail_has_an_answer_and_wedges_nothing() {
     }
     let (hangs, waits) = tokio::join!(users.fetch("hangs"), users.fetch("waits"));
     assert!(matches!(hangs, Err(FetchError::TimedOut(_))));
-    // Its time was up in the same moment in which there was room.
+    // The slot becomes free at the same instant as the second load's deadline.
     assert!(
         matches!(waits, Ok(7) | Err(FetchError::Busy(_) | FetchError::TimedOut(_))),
         "{waits:?}"
@@ -338,7 +346,7 @@ async fn a_value_that_has_not_changed_is_as_good_as_new() {
     assert_eq!((users.get("ann"), users.refresh("ann").await.unwrap()), (None, 7));
     assert_eq!(users.get("ann"), Some(7));
     users.invalidate_tag("staff").await.unwrap();
-    assert_eq!(users.get("ann"), None, "it has the tag that it had");
+    assert_eq!(users.get("ann"), None, "the renewed value must keep its tag");
     assert!(users.reserve("ann").fill(8));
     assert_eq!((users.refresh("ann").await.unwrap(), users.get("ann")), (9, Some(8)));
 }
