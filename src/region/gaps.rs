@@ -10,8 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 use weft_cache::BootTime;
 
-use super::comparing::Compared;
-
 /// The gaps of one import. Holds at most one entry per carried namespace.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps(watch::Sender<State>);
@@ -19,6 +17,23 @@ pub(crate) struct Gaps(watch::Sender<State>);
 /// A point in the history of an import: the number of losses so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Mark(u64);
+
+/// The outcome of an anti-entropy round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Compared {
+    /// This region now has everything that the remote replica had. Counts the recovered records.
+    Same(usize),
+    /// The round was interrupted.
+    InPart,
+    /// The remote replica uses a different codec or merge function.
+    Disagree,
+    /// The remote replica has values or versions that cannot be imported.
+    Refused,
+    /// This gateway has no replica.
+    NotHeld,
+    /// The remote gateway has no synchronised replica.
+    NotHeldRemotely,
+}
 
 #[derive(Debug, Default)]
 struct State {

@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use thiserror::Error;
 use weft_cache::BootTime;
 use weft_proto::id::{KeyHash, Label, Namespace, PeerId};
@@ -19,16 +20,16 @@ use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-use super::frame::Frame;
-use super::frame::Records;
+use super::frame::{Frame, Records};
 use super::freshness::{Carriers, Freshness, Moments};
 use super::gaps::Gaps;
-use super::known::Known;
+use super::shared_state::Known;
 use super::{Carried, only_drops};
 use crate::ops::pass_on;
 use crate::publish::{Outgoing, Publisher};
 use crate::registry::Registry;
-use crate::replicated::{ReplicatedError, Spaces};
+use crate::replicated::{ReplicatedError, Spaces, has_values};
+use crate::rpc::has_reached;
 use crate::types::{ConsistencyToken, PublishError};
 
 /// How long it may take until what an earlier importer had published is applied here.
@@ -36,6 +37,8 @@ const CATCHES_UP: Duration = Duration::from_secs(1);
 /// How long positions are remembered: so many, so far apart.
 const POSITIONS_MAX: usize = 600;
 const POSITIONS_APART: Duration = Duration::from_secs(1);
+/// Peers that are asked at a time: their answers fit into any socket buffer.
+const ASKED_AT_ONCE: usize = 128;
 /// The only target of records that pass through a region.
 const NOBODY: PeerId = PeerId(0);
 /// Why namespaces are dropped.
@@ -437,6 +440,28 @@ impl Importer {
         reached.await.ok()?;
         self.take_over(&token);
         Some(cursor)
+    }
+
+    /// Returns the `peers` that do not confirm, within about a second, that they have applied
+    /// everything imported so far. Replicas are checked in `namespace`, or in all carried ones.
+    pub(crate) async fn laggards(
+        &self,
+        peers: Vec<PeerId>,
+        namespace: Option<&str>,
+    ) -> Result<Vec<PeerId>, PublishError> {
+        let token = self.number_all().await?;
+        #[cfg(feature = "planted")]
+        let token = if self.planted.unasked { Default::default() } else { token };
+        let mut replicated = self.carried.replicated(&self.spaces);
+        replicated.retain(|name| namespace.is_none_or(|only| only == *name));
+        let (registry, token, replicated) = (&self.registry, &token, &replicated);
+        let lags = |peer| async move {
+            let has_all = has_reached(registry.token_requests(), peer, token).await
+                && has_values(registry.token_requests(), peer, replicated).await;
+            (!has_all).then_some(peer)
+        };
+        let answers = stream::iter(peers).map(lags).buffer_unordered(ASKED_AT_ONCE);
+        Ok(answers.filter_map(std::future::ready).collect().await)
     }
 }
 

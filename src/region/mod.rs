@@ -12,22 +12,23 @@
 //! | `frame` | Link protocol frames |
 //! | `export` | Encodes the record log as frames |
 //! | `import` | Republishes received frames in the local mesh |
-//! | `known` | State shared by the gateways of a region |
+//! | `shared_state` | State shared by the gateways of a region |
 //! | `routes` | Path-vector routing between regions |
-//! | `asking` | [`Regions`]: requests from a peer to its gateways |
+//! | `client` | [`Regions`]: requests from a peer to its gateways |
 //! | `operation` | [`Wait`]: waits for a write to reach other regions |
 //! | `progress` | Stages of a write, and the peers that have not applied it |
 //! | `key` | [`FederatedKey`]: keys with origin labels |
 //! | `freshness` | Cross-region freshness watermarks |
 //! | `values` | Export of replicated values |
-//! | `comparing` | Anti-entropy between regions |
+//! | `anti_entropy` | Anti-entropy between regions |
 //! | `gaps` | Replicated namespaces in which an import may have missed values |
-//! | `later` | Repeated invalidation for lagging database replicas |
+//! | `delayed` | Repeated invalidation for lagging database replicas |
 //! | `status` | Gateway status and metrics |
 
-mod asking;
+mod anti_entropy;
 mod channel;
-mod comparing;
+mod client;
+mod delayed;
 mod export;
 mod frame;
 mod freshness;
@@ -35,11 +36,10 @@ mod gaps;
 mod gateway;
 mod import;
 mod key;
-mod known;
-mod later;
 mod operation;
 mod progress;
 mod routes;
+mod shared_state;
 mod status;
 mod values;
 
@@ -49,13 +49,10 @@ use weft_proto::id::{KeyHasher, Label};
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::VERSION_MAX;
 
-use crate::replicated::{Spaces, is_replicated};
-use crate::watch::Cursor;
-
-pub(crate) use self::asking::any_asks;
-pub use self::asking::{KnownRegion, RegionHorizon, Regions};
 #[cfg(feature = "planted")]
-pub(crate) use self::comparing::{Compared, OtherSide};
+pub(crate) use self::anti_entropy::OtherSide;
+pub(crate) use self::client::any_asks;
+pub use self::client::{KnownRegion, RegionHorizon, Regions};
 #[cfg(feature = "planted")]
 pub(crate) use self::export::{Exporter, Source};
 pub(crate) use self::frame::any_frame;
@@ -64,16 +61,18 @@ pub(crate) use self::frame::{Frames, fresh, in_frames, inquiry, is_inquiry};
 #[cfg(feature = "planted")]
 pub(crate) use self::freshness::{Claims, age_here, covers_region};
 #[cfg(feature = "planted")]
-pub(crate) use self::gaps::Gaps;
+pub(crate) use self::gaps::{Compared, Gaps};
 pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
 #[cfg(feature = "planted")]
 pub(crate) use self::import::{Importer, Neighbour};
 pub use self::key::{FederatedKey, InvalidFederatedKey};
-#[cfg(feature = "planted")]
-pub(crate) use self::known::Known;
 pub use self::operation::{Operation, OperationError, Wait};
 pub use self::progress::{InvalidStage, Progress, Stage};
+#[cfg(feature = "planted")]
+pub(crate) use self::shared_state::Known;
 pub use self::status::{GatewayStatus, RegionStatus};
+use crate::replicated::{Spaces, is_replicated};
+use crate::watch::Cursor;
 
 /// The greatest version of a replicated value that a gateway imports: the year 4199.
 ///

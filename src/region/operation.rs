@@ -16,7 +16,7 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_proto::id::{Label, PeerName};
 
-use super::asking::{ASK_EVERY, Asks, Regions};
+use super::client::{ASK_EVERY, Asks, Regions};
 use super::progress::{Inquiry, Progress, Stage, first};
 use crate::mesh::Mesh;
 use crate::ops::{Invalidate, Refusal};

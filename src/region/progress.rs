@@ -10,15 +10,7 @@ use std::str::FromStr;
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use weft_proto::id::PeerId;
 
-use super::import::Importer;
-use crate::replicated::has_values;
-use crate::rpc::has_reached;
-use crate::types::PublishError;
-
-/// Peers that are asked at a time: their answers fit into any socket buffer.
-const ASKED_AT_ONCE: usize = 128;
 /// No honest question or answer is longer. Others are passed over.
 pub(super) const INQUIRY_BYTES_MAX: usize = 4_096;
 /// Peers that an answer names, of each kind.
@@ -103,30 +95,6 @@ pub(super) struct Inquiry {
     /// Nothing beyond this is looked into.
     pub(super) stage: Stage,
     pub(super) patience: std::time::Duration,
-}
-
-impl Importer {
-    /// Returns the `peers` that do not confirm, within about a second, that they have applied
-    /// everything imported so far. Replicas are checked in `namespace`, or in all carried ones.
-    pub(crate) async fn laggards(
-        &self,
-        peers: Vec<PeerId>,
-        namespace: Option<&str>,
-    ) -> Result<Vec<PeerId>, PublishError> {
-        let token = self.number_all().await?;
-        #[cfg(feature = "planted")]
-        let token = if self.planted.unasked { Default::default() } else { token };
-        let mut replicated = self.carried.replicated(&self.spaces);
-        replicated.retain(|name| namespace.is_none_or(|only| only == *name));
-        let (registry, token, replicated) = (&self.registry, &token, &replicated);
-        let lags = |peer| async move {
-            let has_all = has_reached(registry.token_requests(), peer, token).await
-                && has_values(registry.token_requests(), peer, replicated).await;
-            (!has_all).then_some(peer)
-        };
-        let answers = stream::iter(peers).map(lags).buffer_unordered(ASKED_AT_ONCE);
-        Ok(answers.filter_map(std::future::ready).collect().await)
-    }
 }
 
 /// The first answer of several who are asked at once.

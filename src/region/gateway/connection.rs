@@ -11,8 +11,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, oneshot};
 
-use crate::region::asking::RegionHorizon;
 use crate::region::channel::Sender;
+use crate::region::client::RegionHorizon;
 use crate::region::frame::{Frame, Frames};
 use crate::region::gaps::Gaps;
 use crate::region::import::Neighbour;

@@ -16,13 +16,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use weft_proto::id::Label;
 
 use super::connection::{Connection, PROMISES_MAX};
-use super::turns::Ways;
+use super::election::Ways;
 use super::{Inner, Session};
 use crate::log;
 use crate::region::channel::{Receiver, Sender, accept, dial};
+use crate::region::delayed::{Due, Later, later};
 use crate::region::export::{Exporter, PORTION_EVERY};
 use crate::region::frame::{Frame, Frames};
-use crate::region::later::{Due, Later, later};
 use crate::region::progress::INQUIRY_BYTES_MAX;
 use crate::region::routes::PATHS_MAX;
 use crate::watch::{Cursor, WatchBatch, WatchFilter};

@@ -2,8 +2,16 @@
 //!
 //! Each connection, dialled or accepted, runs as one task that exports the records the remote side
 //! requests and imports the records it receives. The gateways connected to a remote region elect
-//! one importer by rendezvous hashing ([`turns`]). The election only saves work: if two gateways
+//! one importer by rendezvous hashing ([`election`]). The election only saves work: if two gateways
 //! import at once, records are applied twice, which is harmless.
+
+mod anti_entropy;
+mod connection;
+mod election;
+mod links;
+mod responder;
+mod status_requests;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,20 +32,12 @@ use weft_proto::limits::LABEL_BYTES_MAX;
 
 use self::connection::Connection;
 use super::Carried;
-use super::asking::Regions;
+use super::client::Regions;
 use super::import::{Importer, Positions};
-use super::known::{Known, LiveGateway};
+use super::shared_state::{Known, LiveGateway};
 use super::status::{Figures, GatewayStatus, RegionStatus};
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
-
-mod answers;
-mod comparing;
-mod connection;
-mod inquiries;
-mod links;
-mod turns;
-mod warnings;
 
 /// The error returned when [`GatewayBuilder::start`] fails. No gateway is running afterwards.
 #[derive(Debug, Error)]
@@ -254,7 +254,7 @@ impl GatewayBuilder {
             #[cfg(feature = "planted")]
             planted: super::Planted::NONE,
         };
-        let asked = importer.registry.rpc().listen(super::known::NAMESPACE);
+        let asked = importer.registry.rpc().listen(super::shared_state::NAMESPACE);
         let inner = Arc::new(Inner {
             mesh,
             region: own,

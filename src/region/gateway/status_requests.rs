@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use weft_proto::id::PeerName;
 use weft_proto::limits::TARGETS_MAX;
 
-use super::answers::PATIENCE_MAX;
 use super::connection::Connection;
+use super::responder::PATIENCE_MAX;
 use super::{Inner, Session};
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::covers_region;

@@ -8,7 +8,7 @@ use weft_proto::wire::record::RecordKind;
 
 use super::frame::Frame;
 use super::freshness::moment_of;
-use super::gaps::Gaps;
+use super::gaps::{Compared, Gaps};
 use super::import::{Importer, Neighbour, NotTaken};
 use crate::ops::pass_on;
 use crate::replicated::{Comparing, Failure, is_replicated};
@@ -19,23 +19,6 @@ pub(crate) trait OtherSide: Send {
     fn ask(&mut self, question: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
     /// What it answers next. `None` when no more is to come.
     fn next(&mut self) -> impl Future<Output = Option<Vec<u8>>> + Send;
-}
-
-/// The outcome of an anti-entropy round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Compared {
-    /// This region now has everything that the remote replica had. Counts the recovered records.
-    Same(usize),
-    /// The round was interrupted.
-    InPart,
-    /// The remote replica uses a different codec or merge function.
-    Disagree,
-    /// The remote replica has values or versions that cannot be imported.
-    Refused,
-    /// This gateway has no replica.
-    NotHeld,
-    /// The remote gateway has no synchronised replica.
-    NotHeldRemotely,
 }
 
 impl Importer {

@@ -15,8 +15,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Inner;
 use super::connection::Connection;
 use crate::log;
-use crate::region::comparing::{Compared, OtherSide};
+use crate::region::anti_entropy::OtherSide;
 use crate::region::frame::{Frame, Frames};
+use crate::region::gaps::Compared;
 use crate::replicated::answer;
 
 /// How often values are compared though nothing is known to be missing.

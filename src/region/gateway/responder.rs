@@ -16,7 +16,7 @@ use weft_proto::id::Label;
 
 use super::Inner;
 use super::connection::Connection;
-use crate::region::asking::Asks;
+use crate::region::client::Asks;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::{age_here, nanos};
 use crate::region::import::Positions;

@@ -17,8 +17,8 @@ use weft_proto::id::{InvalidName, Label, PeerId, PeerName};
 use weft_proto::limits::LABEL_BYTES_MAX;
 
 use super::freshness::{Claims, Freshness};
-use super::known::{Known, LiveGateway, NAMESPACE};
 use super::progress::Inquiry;
+use super::shared_state::{Known, LiveGateway, NAMESPACE};
 use crate::cache::CacheBuilder;
 use crate::mesh::Mesh;
 use crate::replicated::ReplicatedError;

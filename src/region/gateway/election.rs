@@ -18,8 +18,8 @@ use crate::log;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::{before, with_margin};
 use crate::region::import::Neighbour;
-use crate::region::known::{Links, STANDS};
 use crate::region::routes::{PATHS_MAX, Path, through};
+use crate::region::shared_state::{Links, STANDS};
 
 /// For how long the ways to other regions have to stay the same before records come by them.
 const SETTLES: Duration = Duration::from_secs(1);
