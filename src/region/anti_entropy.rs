@@ -13,11 +13,11 @@ use super::import::{Importer, Neighbour, NotTaken};
 use crate::ops::pass_on;
 use crate::replicated::{Comparing, Failure, is_replicated};
 
-/// A gateway that answers.
+/// A transport to the remote gateway's replica.
 pub(crate) trait OtherSide: Send {
-    /// Asks it.
+    /// Sends an anti-entropy request.
     fn ask(&mut self, question: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
-    /// What it answers next. `None` when no more is to come.
+    /// Receives the next response message, or `None` if no more will arrive.
     fn next(&mut self) -> impl Future<Output = Option<Vec<u8>>> + Send;
 }
 
@@ -105,7 +105,8 @@ impl Importer {
                 }
             }
         }
-        // All of it is numbered then, and applied here.
+        // Issuing a token waits until the recovered records are sequenced and applied locally. Only
+        // then may the remote causal context be merged.
         self.registry.token_requests().issue().await?;
         if comparing.is_done() {
             comparing.learn();

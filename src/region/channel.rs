@@ -22,48 +22,52 @@ use crate::mesh::Key;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 const MAGIC: &[u8] = b"weft link 2\n";
-/// Plain bytes of one sealed message, and what sealing adds.
+/// The maximum plaintext size of a Noise message.
 const MESSAGE_BYTES: usize = 32 * 1024;
+/// The size of the authentication tag that encryption adds to each message.
 const SEAL_BYTES: usize = 16;
-/// What waits in the kernel for a slow link. Nothing can go ahead of it.
+/// The limit on unsent data in the kernel, which high-priority frames cannot overtake.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
-/// After so long without a word the other side counts as gone.
+/// The connection is considered dead after this long without incoming data.
 const SILENCE: Duration = Duration::from_secs(2);
 
 fn bad(why: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
-/// The side of a connection that is written.
+/// The write half of a connection.
 pub(super) struct Sender {
     noise: Arc<StatelessTransportState>,
     messages: u64,
     to: OwnedWriteHalf,
 }
 
-/// The side that is read.
+/// The read half of a connection.
 pub(super) struct Receiver {
     noise: Arc<StatelessTransportState>,
     messages: u64,
     from: OwnedReadHalf,
-    /// When something came last.
     heard: Instant,
-    /// Messages as they came, each behind its length in two bytes, and what was in them.
+    /// Decoder and buffer for Noise messages, each with a two-byte length prefix.
     sealed: (LengthDelimitedCodec, BytesMut),
+    /// Decoder and buffer for the frames in the decrypted stream.
     plain: (LengthDelimitedCodec, BytesMut),
 }
 
-/// Where the host allows it, packets that get lost on the way don't slow the link down: BBR looks at how fast they arrive.
+/// Tunes the socket for a long-distance link, keeping the host's defaults for options that it
+/// refuses.
+///
+/// BBR paces by delivery rate, so packet loss does not slow the link down.
 fn set_up(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(stream).set_tcp_congestion(b"bbr"); // else as the host has it
+    let _ = socket2::SockRef::from(stream).set_tcp_congestion(b"bbr");
     #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX); // the same
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     stream.set_nodelay(true)
 }
 
-/// Connects as one region to another.
+/// Performs the handshake as the initiator, from region `local` to region `remote`.
 pub(super) async fn dial(
     mut stream: TcpStream,
     cluster: &str,
@@ -83,7 +87,8 @@ pub(super) async fn dial(
     halves(stream, noise)
 }
 
-/// Takes a connection of another region: the one that it names, if `key_of` has a key for it.
+/// Performs the handshake as the responder, and returns the remote region's name with the
+/// connection. Fails if `key_of` has no key for that region.
 pub(super) async fn accept(
     mut stream: TcpStream,
     cluster: &str,
@@ -122,7 +127,7 @@ fn prologue(cluster: &str, names: &str) -> Vec<u8> {
 }
 
 fn builder<'a>(secret: &'a [u8; 32], prologue: &'a [u8]) -> io::Result<Builder<'a>> {
-    let pattern = PATTERN.parse().expect("invariant: a pattern");
+    let pattern = PATTERN.parse().expect("invariant: Noise pattern is valid");
     Builder::new(pattern).psk(0, secret).and_then(|builder| builder.prologue(prologue)).map_err(bad)
 }
 
@@ -155,7 +160,7 @@ fn halves(stream: TcpStream, noise: HandshakeState) -> io::Result<(Sender, Recei
 }
 
 impl Sender {
-    /// Sends frames.
+    /// Encrypts and writes `frames`.
     pub(super) async fn send(&mut self, frames: &Frames) -> io::Result<()> {
         let mut sealed = vec![0; 2 + MESSAGE_BYTES + SEAL_BYTES];
         for plain in frames.0.chunks(MESSAGE_BYTES) {
@@ -170,7 +175,7 @@ impl Sender {
 }
 
 impl Receiver {
-    /// The next frame, as bytes. Safe to cancel.
+    /// Receives the next encoded frame. This method is cancel safe.
     pub(super) async fn next(&mut self) -> io::Result<BytesMut> {
         loop {
             let (frames, plain) = &mut self.plain;
@@ -186,7 +191,8 @@ impl Receiver {
                 self.messages += 1;
                 continue;
             }
-            // What is there is read, however long nobody looked.
+            // The read is polled before the deadline, so buffered data is returned even if the
+            // caller was away for longer than the timeout.
             let read = timeout_at(self.heard + SILENCE, self.from.read_buf(sealed)).await??;
             self.heard = Instant::now();
             if read == 0 {

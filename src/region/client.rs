@@ -26,33 +26,37 @@ use crate::rpc::ask;
 use crate::types::{Behind, ConsistencyToken};
 use crate::view::MemberState;
 
-/// How often gateways are asked.
+/// The interval at which gateways are polled.
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(250);
-/// For how long a gateway may wait before the next one is asked: it may have stopped importing.
+/// How long one gateway may hold a request before the next is tried, in case it has stopped
+/// importing.
 const TRY_MAX: Duration = Duration::from_secs(10);
-/// The number of members that are asked at once in the search for a gateway.
+/// The number of members that are queried concurrently in the search for a gateway.
 const SEARCHED_AT_ONCE: usize = 8;
 
-/// What a peer asks a gateway.
+/// A request from a peer to a gateway of its own region.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Asks<'a> {
-    /// How old may be what came from this region? Answered with a [`Freshness`], if that is known.
+    /// Requests the replication lag of a region. The response is a [`Freshness`], if the lag is
+    /// known.
     Age(&'a str),
-    /// Tell me when all that this token is about has come from its region. Answered with a token of this one.
+    /// Waits until the records covered by a remote region's token have been imported. The response
+    /// is a token of this region.
     Arrival { token: &'a str, patience: Duration },
-    /// Send this after all that a token of ours is about. Answered with a [`Progress`](super::Progress).
+    /// Forwards a status query behind the records covered by a local token. The response is a
+    /// [`Progress`](super::Progress).
     Progress { token: &'a str, inquiry: Inquiry },
-    /// Take nothing for granted that came from this region.
+    /// Requests a [full resynchronisation](Regions::resync) with a region.
     Resync(&'a str),
     /// Requests [`Regions::names`]. Gateways of `b31bfee` respond like any other peer, with `None`.
     Names,
 }
 
-/// What any bytes may do as such a question: nothing, or they come back as they were read.
+/// Fuzz target: arbitrary bytes either fail to decode or yield a request that round-trips.
 pub(crate) fn any_asks(bytes: &[u8]) {
     if let Ok(asks) = postcard::from_bytes::<Asks<'_>>(bytes) {
-        let again = postcard::to_allocvec(&asks).expect("it fits into memory");
-        assert_eq!(postcard::from_bytes::<Asks<'_>>(&again), Ok(asks), "its own bytes");
+        let again = postcard::to_allocvec(&asks).expect("decoded request should encode");
+        assert_eq!(postcard::from_bytes::<Asks<'_>>(&again), Ok(asks), "request should round-trip");
     }
 }
 
@@ -139,7 +143,7 @@ impl Mesh {
     }
 }
 
-/// Sends a request to a peer. Returns `None` if it is not a gateway or has no answer.
+/// Sends a request to a peer. Returns `None` if it is not a gateway or has no result.
 async fn ask_peer<A: for<'a> Deserialize<'a>>(
     mesh: &Mesh,
     to: PeerId,
@@ -188,8 +192,8 @@ impl Regions {
     /// or one without a region, is returned unchanged. The two regions need a direct link.
     ///
     /// # Errors
-    /// Returns [`Behind`] if the writes do not arrive within the timeout `patience`, which includes
-    /// the case that no local gateway is connected to the token's region.
+    /// Returns [`Behind`] if the writes do not arrive within `timeout`, which includes the case
+    /// that no local gateway is connected to the token's region.
     pub async fn arrived_here(
         &self,
         token: &ConsistencyToken,
@@ -239,7 +243,7 @@ impl Regions {
         join_all(known).await
     }
 
-    /// Pauses importing from `region` if `pauses` is true, and resumes it otherwise.
+    /// Pauses importing from `region` if `paused` is true, and resumes it otherwise.
     ///
     /// The setting applies to this whole region, includes records relayed by `region`, and survives
     /// gateway restarts. Importing resumes where it stopped. If records have left the remote log by
@@ -258,12 +262,12 @@ impl Regions {
     /// they detect without it.
     ///
     /// # Errors
-    /// Returns [`Behind`] if no gateway imports from `region` within the timeout `patience`.
+    /// Returns [`Behind`] if no gateway imports from `region` within `timeout`.
     pub async fn resync(&self, region: &str, patience: Duration) -> Result<(), Behind> {
         self.insist::<bool>(region, &Asks::Resync(region), patience).await.map(drop)
     }
 
-    /// The name of this region.
+    /// Returns the name of this peer's region.
     pub(super) fn own(&self) -> &str {
         self.mesh.parts().0.token_requests().region().unwrap_or_default()
     }
@@ -272,7 +276,7 @@ impl Regions {
         self.known.gateways(&self.mesh, "").into_iter().map(|gateway| gateway.peer)
     }
 
-    /// Asks until a gateway has answered: another one may be about to take over.
+    /// Repeats a request until a gateway responds, because a failover may be in progress.
     async fn insist<A: for<'a> Deserialize<'a>>(
         &self,
         region: &str,
@@ -290,7 +294,7 @@ impl Regions {
         timeout(patience, answered).await.map_err(|_| Behind)
     }
 
-    /// What a gateway has to say, if anything.
+    /// Sends a request to one gateway.
     pub(super) async fn ask_one<A: for<'a> Deserialize<'a>>(
         &self,
         to: PeerId,
@@ -299,7 +303,7 @@ impl Regions {
         ask_peer(&self.mesh, to, asks).await
     }
 
-    /// The first answer of a gateway.
+    /// Tries the gateways in election order for `region`, and returns the first response.
     async fn ask<A: for<'a> Deserialize<'a>>(&self, region: &str, asks: &Asks<'_>) -> Option<A> {
         for gateway in self.known.gateways(&self.mesh, region) {
             if let Some(answer) = self.ask_one(gateway.peer, asks).await {
@@ -309,7 +313,7 @@ impl Regions {
         None
     }
 
-    /// How old may be what has come from a region, by the gateway that knows best.
+    /// Queries all gateways, and returns the lowest lag reported for `region`.
     pub(super) async fn freshness(&self, region: &str) -> Option<Freshness> {
         let asks = Asks::Age(region);
         let gateways = self.known.gateways(&self.mesh, region).into_iter();
@@ -317,12 +321,14 @@ impl Regions {
         join_all(answers).await.into_iter().flatten().min_by_key(Freshness::age)
     }
 
-    /// The same as of this call, once this peer has the records that it rests on.
+    /// Returns the lag of `region` as of the start of this call, once this peer has applied the
+    /// records that it depends on.
     async fn age_of(&self, region: &str) -> Option<Duration> {
         let known = self.freshness(region).await?;
         known.reach(self.mesh.parts().0).await.map(|_| known.age())
     }
 
+    /// Advances `horizon` until it is dropped or the mesh stops.
     async fn follow(self, regions: Vec<Label>, horizon: Weak<Horizon>) {
         let (registry, _) = self.mesh.parts();
         let mut claims = Claims::default();
@@ -331,7 +337,7 @@ impl Regions {
         {
             let asked = registry.time().now();
             let ages = join_all(regions.iter().map(|region| self.age_of(region.as_str()))).await;
-            // Of the one that is furthest behind, if all are known.
+            // Use the greatest lag, and only if the lag of every region is known.
             let furthest = |most: Duration, age: Option<Duration>| Some(age?.max(most));
             if let Some(age) = ages.into_iter().try_fold(Duration::ZERO, furthest) {
                 claims.hear((asked, registry.time().now()), age);

@@ -11,16 +11,17 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// Frames that wait, and their bytes. Beyond it nothing more is read from the link: it waits in the log of the other region.
+/// Limits on the number and total size of queued frames. When either is reached, the gateway stops
+/// reading from the link, and the backlog stays in the remote region's log.
 const FRAMES_MAX: usize = 65_536;
 const BYTES_MAX: usize = 64 << 20;
-/// What a frame costs beside its bytes.
+/// The bytes charged for each frame in addition to its length.
 const FRAME_COST: usize = 64;
 
-/// When a frame is due, its bytes, and the room that it takes.
+/// A frame's deadline, its bytes, and its share of the queue's capacity.
 type Waiting = (Instant, Vec<u8>, Option<OwnedSemaphorePermit>);
 
-/// Takes frames of one link.
+/// The sending half of a link's delay queue.
 #[derive(Debug)]
 pub(super) struct Later {
     lag: Duration,
@@ -28,28 +29,29 @@ pub(super) struct Later {
     room: Arc<Semaphore>,
 }
 
-/// Gives them back.
+/// The receiving half of a link's delay queue.
 #[derive(Debug)]
 pub(super) struct Due(Receiver<Waiting>);
 
-/// Frames of one link, in their order, each after this time.
+/// Creates a FIFO queue that releases each frame `lag` after it was added.
 pub(super) fn later(lag: Duration) -> (Later, Due) {
     let (waiting, due) = channel(FRAMES_MAX);
     (Later { lag, waiting, room: Arc::new(Semaphore::new(BYTES_MAX)) }, Due(due))
 }
 
 impl Later {
-    /// Waits while too much waits already.
+    /// Adds a frame, waiting for capacity if the queue is full.
     pub(super) async fn add(&self, frame: &[u8]) {
         let bytes = u32::try_from((frame.len() + FRAME_COST).min(BYTES_MAX)).unwrap_or(u32::MAX);
         let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.ok();
-        // Its task ends after this.
+        // Errors can be ignored: the receiving task normally outlives this sender.
         let _ = self.waiting.send((Instant::now() + self.lag, frame.to_vec(), room)).await;
     }
 }
 
 impl Due {
-    /// The next one, when its time has come, and whether the link has ended. `None` when there are no more.
+    /// Waits until the next frame is due, and returns it with whether the link has closed. Returns
+    /// `None` once the queue is closed and empty.
     pub(super) async fn next(&mut self) -> Option<(Vec<u8>, bool)> {
         let (due, frame, _room) = self.0.recv().await?;
         sleep_until(due).await;
@@ -69,7 +71,7 @@ mod tests {
         let (began, (later, mut due)) = (Instant::now(), later(lag));
         later.add(b"first").await;
         later.add(&vec![0; BYTES_MAX - 3 * FRAME_COST]).await;
-        assert!(later.add(&[0; 2 * FRAME_COST]).now_or_never().is_none(), "it is full");
+        assert!(later.add(&[0; 2 * FRAME_COST]).now_or_never().is_none(), "queue should be full");
         assert_eq!(due.next().await, Some((b"first".to_vec(), false)));
         drop(later);
         let last = due.next().await.map(|(frame, is_over)| (frame.len(), is_over));

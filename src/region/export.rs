@@ -19,29 +19,35 @@ use super::{Carried, only_drops};
 use crate::replicated::{Spaces, with_remaining_ttl};
 use crate::watch::{AppliedBatch, AppliedRun, Part, RecordKind, Watch};
 
-/// Frames are sent when so much waits, or nothing more is there.
+/// Encoding stops once this many bytes are ready to send, or the source is drained.
 const BYTES_AT_ONCE: usize = 64 * 1024;
-/// Records of one run, and bytes of its texts, before it goes into a frame.
+/// The number of records, and bytes of text, at which a frame is full.
 const RUN_RECORDS_MAX: usize = 4_096;
 const RUN_BYTES_MAX: usize = 256 * 1024;
-/// Until a link has caught up it takes a portion of so many records so often: at full speed the other region's own writes would wait
-/// behind them. Portions double each time that so much time has passed, so that any writer is overtaken.
+/// Rate limit for a link that is catching up: this many records per interval.
+///
+/// At full speed, the importing region's own writes would queue behind the backlog. The quota
+/// doubles periodically, so that it eventually exceeds any writer's rate.
 const PORTION_RECORDS: u64 = 256;
 pub(super) const PORTION_EVERY: Duration = Duration::from_millis(1);
 const PORTION_DOUBLES: Duration = Duration::from_secs(2);
-/// The cursor is told at most every so often, and then when this part of all bytes is enough for it, or so much time has passed.
+/// The minimum time between checkpoints.
 const POSITION_PAUSE: Duration = Duration::from_millis(250);
+/// A checkpoint waits until this many times its own size has been sent, to bound its overhead.
 const POSITION_PART: usize = 20;
+/// A checkpoint is sent after this long even if there was too little traffic.
 const POSITION_LATE: Duration = Duration::from_secs(2);
-/// It takes so much longer for each of its bytes: all peers of the other region hear of it.
+/// Extends that delay for each byte of the checkpoint, because it is replicated to all peers of the
+/// importing region.
 const POSITION_BYTE: Duration = Duration::from_micros(100);
-/// The same where nothing has crossed. A gateway that is younger than a cursor can't say what came and went before it, so cursors
-/// stay young.
+/// The time between checkpoints on an idle link. A gateway that started after a cursor was issued
+/// cannot know which writers came and went in between, so cursors must stay recent.
 const POSITION_IDLE: Duration = Duration::from_secs(10);
 
-/// Records that go into one frame.
+/// Accumulates records for one [`Frame::Records`].
 #[derive(Default)]
 struct Gathered {
+    /// The first record's run, whose kind and annotations apply to the whole frame.
     like: Option<AppliedRun>,
     hashes: Vec<u8>,
     texts: Vec<Option<Vec<u8>>>,
@@ -54,7 +60,8 @@ impl Gathered {
         records >= RUN_RECORDS_MAX || self.bytes >= RUN_BYTES_MAX
     }
 
-    /// Whether a record of this run can go into the same frame. All keys of a frame have texts, or none.
+    /// Returns `true` if a record of `run` can be added. Either all keys in a frame have a text, or
+    /// none does.
     fn fits(&self, run: &AppliedRun, text: Option<&Vec<u8>>) -> bool {
         let same = |like: &AppliedRun| {
             like.kind == run.kind
@@ -82,6 +89,7 @@ impl Gathered {
         }
     }
 
+    /// Appends the frame to `out`, unless it is empty, and resets the builder.
     fn end(&mut self, out: &mut Frames) -> io::Result<()> {
         let Self { like, hashes, texts, .. } = std::mem::take(self);
         let Some(like) = &like else { return Ok(()) };
@@ -105,7 +113,8 @@ impl Gathered {
     }
 }
 
-/// How many records a portion has, so long after a link began.
+/// Returns the number of records per [`CATCH_UP_INTERVAL`] for an export that has run for
+/// `elapsed`.
 fn portion(now: Duration) -> u64 {
     let doublings = u32::try_from(now.as_secs() / PORTION_DOUBLES.as_secs()).unwrap_or(u32::MAX);
     PORTION_RECORDS.saturating_mul(2_u64.saturating_pow(doublings))
@@ -115,11 +124,11 @@ fn names(labels: &Arc<[Label]>) -> Vec<&str> {
     labels.iter().map(Label::as_str).collect()
 }
 
-/// Where an exporter reads.
+/// A source of records for an [`Exporter`].
 pub(crate) trait Source {
-    /// What comes next, if there is anything now.
+    /// Returns the next part of the log, if one is ready.
     fn next(&mut self) -> Option<Part>;
-    /// Up to where that was, as text.
+    /// Returns the cursor after the last returned part, as text.
     fn cursor(&self) -> String;
     /// See [`Watch::catch_up`].
     fn catch_up(&mut self) -> usize;
@@ -145,36 +154,37 @@ impl Source for Watch {
     }
 }
 
-/// What was said to another region, and when.
+/// The state of an export to one remote region.
 #[derive(Debug)]
 pub(crate) struct Exporter {
-    /// It begins now, and may have missed anything.
+    /// Whether the export started without a cursor and has yet to send the initial flush.
     clears_all: bool,
-    /// Something was said since the cursor was told, or has come from a third region.
+    /// Whether anything was sent, or arrived from a third region, since the last checkpoint.
     crossed: bool,
     told_at: Option<Duration>,
     told_bytes: u32,
-    /// Bytes since then.
+    /// The number of bytes sent since the last checkpoint.
     sent: usize,
-    /// What is said once everything is that is published by now, and how far the source is then.
+    /// Frames that wait for earlier records to be sent, each with the value that
+    /// [`Source::caught_up`] must reach first.
     promises: VecDeque<(usize, Frames)>,
-    /// The other region.
     to: Label,
-    /// Others, whose records it gets through this one.
+    /// Other regions whose records the destination imports through this one.
     others: BTreeSet<String>,
     values: Values,
-    /// Has this gateway's replicas, which know when each value expires.
+    /// This gateway's replicas, which know when each value expires.
     spaces: Arc<Spaces>,
-    /// Namespaces whose values are to be compared.
+    /// Namespaces for which a [`Frame::ValuesMissing`] is due.
     lacks: BTreeSet<Arc<str>>,
-    /// Records, since the beginning.
+    /// The total number of records exported.
     pub(crate) records: u64,
     #[cfg(feature = "planted")]
     pub(crate) planted: super::Planted,
 }
 
 impl Exporter {
-    /// To a region, and of `others` too; `is_new` if that knows nothing of this one.
+    /// Creates an exporter for the records of this region and of the `relayed` regions. `is_new`
+    /// means that the destination has no cursor.
     pub(crate) fn new(
         spaces: Arc<Spaces>,
         to: Label,
@@ -199,7 +209,7 @@ impl Exporter {
         }
     }
 
-    /// Says this once everything is said that is published here by now.
+    /// Queues `frames` to be sent after all records that have been published so far.
     pub(crate) fn promise(&mut self, source: &mut impl Source, frames: Frames) {
         #[cfg(feature = "planted")]
         if self.planted.fresh_early {
@@ -208,7 +218,10 @@ impl Exporter {
         self.promises.push_back((source.catch_up(), frames));
     }
 
-    /// Says what there is to say, some of it at least. Returns whether there may be more.
+    /// Encodes pending records into `out`, followed by any barriers and checkpoint that are due.
+    /// Returns `true` if more records may be ready.
+    ///
+    /// `now` is the time since the export started.
     pub(crate) fn say(
         &mut self,
         carried: &Carried,
@@ -219,7 +232,7 @@ impl Exporter {
         let mut run = Gathered::default();
         #[cfg(feature = "planted")]
         if self.planted.position_early && self.due() <= now {
-            // All that is ready counts as said before it is.
+            // Injected bug: the checkpoint precedes the records that it covers.
             return self.say_position_first(carried, now, source, out);
         }
         let most = if source.caught_up() == 0 { portion(now) } else { u64::MAX };
@@ -258,13 +271,13 @@ impl Exporter {
         Ok(is_more)
     }
 
-    /// When the cursor may be told.
+    /// Returns the earliest time for the next checkpoint.
     fn due(&self) -> Duration {
         let pause = if self.crossed { POSITION_PAUSE } else { POSITION_IDLE };
         self.told_at.map_or(Duration::ZERO, |told_at| told_at + pause)
     }
 
-    /// When it is to be told at the latest.
+    /// Returns the latest time for the next checkpoint.
     pub(super) fn deadline(&self) -> Duration {
         let late = POSITION_LATE + POSITION_BYTE * self.told_bytes;
         let pause = if self.crossed { late } else { POSITION_IDLE };
@@ -320,14 +333,15 @@ impl Exporter {
         Ok(false)
     }
 
-    /// Whether records of a run go to the other region. None goes where it has been.
+    /// Returns `true` if the records of `run` are exported to the destination. Records never return
+    /// to a region that they have passed through.
     fn crosses(&self, carried: &Carried, run: &AppliedRun) -> bool {
         let has_been = |region: &Label| {
             *region == carried.here
                 || run.region.as_deref() == Some(region.as_str())
                 || run.via.as_ref().is_some_and(|via| via.contains(region))
         };
-        // Any neighbour may be on the way to a region that it names, now or after a cut.
+        // Any neighbour may be on the route to a destination region, now or after a link fails.
         let goes_on = run.regions.as_ref().is_none_or(|regions| !regions.iter().all(has_been));
         #[cfg(feature = "planted")]
         let goes_on = goes_on && (self.is_named(run) || !self.planted.transit_refused);
@@ -342,7 +356,9 @@ impl Exporter {
         run.regions.as_ref().is_none_or(|regions| regions.contains(&self.to))
     }
 
-    /// Says the invalidations of a high priority in a batch whose turn is yet to come. They come again then: no cursor knows of this.
+    /// Encodes the high-priority invalidations of `batch` ahead of the backlog.
+    ///
+    /// Cursors ignore this copy, so the records are sent again in stream order.
     pub(crate) fn say_ahead(
         &self,
         carried: &Carried,
@@ -370,13 +386,15 @@ impl Exporter {
     ) -> io::Result<()> {
         let mut records = 0;
         for applied in &batch.runs {
-            // When its way changes, the other region reads these from the last cursor on: a young one repeats little.
+            // After a route change, the destination reads these records from its last cursor. A
+            // recent cursor keeps that replay short.
             self.crossed |= applied.region.as_deref().is_some_and(|of| of != self.to.as_str());
             if applied.records.end <= from || !self.crosses(carried, applied) {
                 continue;
             }
             let first = applied.records.start.max(from);
-            // A value goes to no region that isn't named: that one passes on which key it drops.
+            // A pushed value goes only to its destination regions. Transit regions get an
+            // invalidation of the key instead.
             let unpushed = (applied.kind == RecordKind::Push && !self.is_named(applied))
                 .then(|| AppliedRun { kind: RecordKind::Key, ..applied.clone() });
             for at in first..applied.records.end {

@@ -1,4 +1,7 @@
 //! Frames of the link protocol between gateways.
+//!
+//! Each frame is encoded with postcard and prefixed with its length. The encoding is positional, so
+//! variants and fields must not be reordered.
 
 use std::io;
 
@@ -10,104 +13,116 @@ use tokio_util::codec::{Encoder as _, LengthDelimitedCodec};
 
 use super::progress::{Inquiry, Progress};
 
-/// The longest frame there can be: some records, the longest text of one, and what is said beside.
+/// The maximum size of a frame. Fits a run of records, one more record of the maximum size, and
+/// their metadata.
 pub(super) const FRAME_BYTES_MAX: usize = 2 << 20;
 
-/// One thing that is said.
+/// A message between the gateways of two regions.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Frame<'a> {
-    /// I want what your region publishes after this cursor, without one from now on; and what came there from these others.
+    /// Asks the receiver to export its region's records after a cursor, or from now on if there is
+    /// none. `relayed` names other regions whose records it should relay as well.
     Want {
         #[serde(borrow)]
         after: Option<&'a str>,
         others: Vec<&'a str>,
     },
-    /// It has published these.
+    /// Records that were published in the sender's region, or relayed through it.
     Records(Records<'a>),
-    /// Records of these namespaces are not to be had any more.
+    /// Reports that records of these namespaces are unavailable, so the receiver must flush them.
     Clear(Vec<&'a str>),
-    /// Values that a mesh holds in these namespaces are not to be had out of its log any more: compare them.
+    /// Reports that replicated values of these namespaces cannot be read from the log, so the
+    /// receiver must run anti-entropy.
     Lacks(Vec<&'a str>),
-    /// What one holder asks another to compare their values.
+    /// An anti-entropy request to the receiver's replica.
     Compare(&'a [u8]),
-    /// What that one answers.
+    /// One message of the response to an anti-entropy request.
     Compared(&'a [u8]),
-    /// You have everything before this cursor now.
+    /// A cursor to resume from. All records before it have been sent.
     Position(&'a str),
-    /// I'm here, and so late is it by my clock, in nanoseconds.
+    /// A keepalive with the sender's clock reading, in nanoseconds.
     Alive(u64),
-    /// What a region had published so long before you said that, in nanoseconds, you have: mine, or another one.
+    /// The response to a heartbeat, which echoes its clock reading.
+    ///
+    /// Everything that `region` published at least `age_ns` before `echo_ns` has been sent.
+    /// `region` is `None` for the sender's own region.
     Fresh { said: u64, age: u64, region: Option<&'a str>, carries: u64 },
-    /// By which regions others can be reached through mine: the last of each row.
+    /// The sender's paths to other regions. Each path ends with its destination.
     Paths(Vec<Vec<&'a str>>),
-    /// Tell me when I have all that a token of your region is about.
+    /// Requests a response once all records covered by a consistency token of the receiver's region
+    /// have been sent.
     Reach { number: u64, token: &'a str },
-    /// You have, of the namespaces that I carry: a print of their names, as in all that is said of everything.
+    /// The response to a token request.
+    ///
+    /// It holds only for the namespaces that the sender carries. As in the other frames that vouch
+    /// for all preceding records, `fingerprint` identifies those namespaces.
     Reached { number: u64, carries: u64 },
-    /// Tell me how far all that I sent before this has come, in your region or one behind it.
+    /// Requests the progress of all preceding records, in the receiver's region or in one that it
+    /// relays to.
     Tell { number: u64, carries: u64, inquiry: Inquiry },
-    /// So far; nothing, if it does not get there this way.
+    /// The response to a status request. `progress` is `None` if the records do not reach the
+    /// target region by this route.
     Told { number: u64, progress: Option<Progress> },
-    /// I want no more: another gateway here does.
+    /// Stops the export, for example because another gateway of the sender's region has taken over.
     Enough,
 }
 
-/// Records of one kind.
+/// A run of records with the same kind, namespace and annotations.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Records<'a> {
     pub(super) namespace: &'a str,
-    /// Its number on the wire of the mesh.
+    /// The record kind, numbered as in the mesh protocol (W-10).
     pub(super) kind: u8,
     pub(super) soft: bool,
     pub(super) is_group: bool,
-    /// Their priority is high.
     pub(super) goes_ahead: bool,
     #[serde(borrow)]
     pub(super) reason: Option<&'a str>,
-    /// Where they came from, if from another region, and those that they passed on the way.
+    /// The region in which the records were published, if it is not the sender's.
     #[serde(borrow)]
     pub(super) region: Option<&'a str>,
+    /// The regions that the records have passed through since.
     pub(super) via: Vec<&'a str>,
-    /// The regions that they are for; all, if this is `None`.
+    /// The destination regions, or `None` for all regions.
     pub(super) regions: Option<Vec<&'a str>>,
-    /// Eight bytes for each key, the lowest first; or no bytes, and texts.
+    /// Key hashes of eight bytes each, little-endian. Empty if the records are sent as `texts`.
     pub(super) hashes: &'a [u8],
     #[serde(borrow)]
     pub(super) texts: Vec<Option<&'a [u8]>>,
 }
 
-/// Tells frames apart, each behind its length in four bytes.
+/// Returns the codec that delimits frames with a four-byte length prefix.
 pub(super) fn codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_codec()
 }
 
-/// Frames on their way.
+/// A buffer of encoded, length-prefixed frames.
 #[derive(Debug, Default)]
 pub(crate) struct Frames(pub(super) BytesMut);
 
 impl Frames {
-    /// A single one.
+    /// Creates a buffer that contains one frame.
     pub(super) fn one(frame: &Frame<'_>) -> io::Result<Self> {
         let mut frames = Self::default();
         frames.put(frame)?;
         Ok(frames)
     }
 
-    /// Adds one.
+    /// Encodes a frame and appends it to the buffer.
     pub(super) fn put(&mut self, frame: &Frame<'_>) -> io::Result<()> {
         let bytes = postcard::to_allocvec(frame).map_err(io::Error::other)?;
         codec().encode(Bytes::from(bytes), &mut self.0)
     }
 }
 
-/// Each of them by itself, without its length.
+/// Splits a buffer into individual frames, without their length prefixes.
 #[cfg(feature = "planted")]
 pub(crate) fn in_frames(mut frames: Frames) -> impl Iterator<Item = Vec<u8>> {
     let mut codec = codec();
     std::iter::from_fn(move || codec.decode(&mut frames.0).ok().flatten().map(Vec::from))
 }
 
-/// A frame that says how fresh a region is: the sender's, or another one.
+/// Encodes a [`Frame::Freshness`] for the simulator.
 #[cfg(feature = "planted")]
 pub(crate) fn fresh(
     carried: &super::Carried,
@@ -115,27 +130,29 @@ pub(crate) fn fresh(
     region: Option<&str>,
 ) -> Frames {
     Frames::one(&Frame::Fresh { said, age, region, carries: carried.print() })
-        .expect("invariant: it is short")
+        .expect("invariant: frame is within the size limit")
 }
 
-/// A frame that asks who has applied all before it.
+/// Encodes a [`Frame::StatusRequest`] for the simulator, which asks whether all preceding records
+/// are applied.
 #[cfg(feature = "planted")]
 pub(crate) fn inquiry() -> Frames {
     let (passed, region, namespace, patience) = Default::default();
     let inquiry = Inquiry { passed, region, namespace, stage: super::Stage::Applied, patience };
-    Frames::one(&Frame::Tell { number: 0, carries: 0, inquiry }).expect("invariant: it is short")
+    Frames::one(&Frame::Tell { number: 0, carries: 0, inquiry })
+        .expect("invariant: frame is within the size limit")
 }
 
-/// Whether it is such a frame.
+/// Returns `true` if `frame` decodes as a [`Frame::StatusRequest`].
 #[cfg(feature = "planted")]
 pub(crate) fn is_inquiry(frame: &[u8]) -> bool {
     matches!(postcard::from_bytes(frame), Ok(Frame::Tell { .. }))
 }
 
-/// What any bytes may do as a frame: nothing, or it comes back as it was read.
+/// Fuzz target: arbitrary bytes either fail to decode or yield a frame that round-trips.
 pub(crate) fn any_frame(bytes: &[u8]) {
     if let Ok(frame) = postcard::from_bytes::<Frame<'_>>(bytes) {
-        let again = postcard::to_allocvec(&frame).expect("it fits into memory");
-        assert_eq!(postcard::from_bytes::<Frame<'_>>(&again), Ok(frame), "its own bytes");
+        let again = postcard::to_allocvec(&frame).expect("decoded frame should encode");
+        assert_eq!(postcard::from_bytes::<Frame<'_>>(&again), Ok(frame), "frame should round-trip");
     }
 }

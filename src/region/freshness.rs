@@ -19,21 +19,21 @@ use weft_proto::id::{Label, Origin, Seq};
 use crate::registry::Registry;
 use crate::types::{ConsistencyToken, PublishError};
 
-/// Answers that wait for this peer's own horizon.
+/// The maximum number of responses that wait for this peer's own horizon.
 const CLAIMS_MAX: usize = 1_024;
-/// How long a peer waits for the records that an answer rests on. They may have died with the gateway, and then its horizon stands still
-/// for as long.
+/// How long a peer waits for the records that a response depends on. If they were lost with the
+/// gateway, the peer's watermark stalls for this long.
 const RECORDS_PATIENCE: Duration = Duration::from_secs(5);
-/// How long answers name the last records of a gateway that another one has taken over from. By then each peer has them, or has given
-/// them up and flushed, which takes two minutes at most.
+/// How long tokens keep covering a previous importer's stream after a failover. By then every peer
+/// has applied those records, or has given up on them and flushed, which takes at most two minutes.
 const CARRIERS_KEPT: Duration = Duration::from_secs(180);
 
-/// An age that was told, as this host may have measured it: clocks run at different speeds.
+/// Adds 25% to an age measured on another host, because clocks run at different rates.
 pub(super) fn with_margin(age: Duration) -> Duration {
     age.saturating_add(age / 4)
 }
 
-/// So long before a moment.
+/// Returns the time `age` before `time`, saturating at zero.
 pub(super) fn before(moment: BootTime, age: Duration) -> BootTime {
     BootTime::from_nanos(moment.as_nanos().saturating_sub(nanos(age)))
 }
@@ -42,14 +42,14 @@ pub(super) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Converts a remote gateway's response to a watermark on this host's clock. `said` is the clock
-/// reading that it echoed, and `age` the age of its horizon, both in nanoseconds.
+/// Converts a remote gateway's response to a watermark on this host's clock. `echo_ns` is the clock
+/// reading that it echoed, and `age_ns` the age of its horizon.
 pub(super) fn moment_of((said, age): (u64, u64), now: BootTime) -> BootTime {
     // A reading from the future cannot be one that this host sent.
     before(BootTime::from_nanos(said).min(now), with_margin(Duration::from_nanos(age)))
 }
 
-/// Returns whether this peer may speak for its region: it has a horizon, and no evidence of peers
+/// Returns whether this peer can vouch for its region: it has a horizon, and no evidence of peers
 /// that the horizon should cover but does not.
 ///
 /// A seed that has never answered is treated like a peer that is down. The strict policy waits for
@@ -61,21 +61,25 @@ pub(crate) fn covers_region(registry: &Registry) -> bool {
 }
 
 /// Returns an age such that everything this region published that long ago is applied here, or
-/// `None` if this peer cannot [speak for the region](covers_region).
+/// `None` if this peer cannot [vouch for the region](covers_region).
 pub(crate) async fn age_here(registry: &Registry) -> Result<Option<Duration>, PublishError> {
-    // No horizon covers what waits in the own queue: it is numbered first.
+    // No horizon covers records in this peer's publish queue, so wait until they are sequenced.
     registry.token_requests().issue().await?;
     let age = || registry.time().now().saturating_since(registry.horizon().proven());
     Ok(covers_region(registry).then(age))
 }
 
-/// The streams of this region that carry what a gateway has imported, the latest first: its own, and those of the gateways before it. A
-/// token of all writers would name streams whose gaps have nothing to do with other regions.
+/// The local streams that contain imported records, most recent first: this gateway's and those of
+/// its predecessors.
+///
+/// A token over all writers would also wait for gaps in streams that are unrelated to other
+/// regions.
 #[derive(Debug, Default)]
 pub(crate) struct Carriers(Mutex<Vec<(Origin, Seq, BootTime)>>);
 
 impl Carriers {
-    /// What is imported rests on these records too. Returns a token for all that it rests on.
+    /// Adds stream positions that the import depends on, and returns a token that covers all of
+    /// them.
     pub(super) fn add(&self, marks: &[(Origin, Seq)], now: BootTime) -> ConsistencyToken {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|&(.., since)| now.saturating_since(since) < CARRIERS_KEPT);
@@ -85,18 +89,24 @@ impl Carriers {
             all.insert(0, (origin, seq, now));
         }
         let token = ConsistencyToken::new(all.iter().map(|&(origin, seq, _)| (origin, seq)));
-        // No more than a token holds.
+        // Keep only as many streams as fit in a token.
         all.truncate(token.marks().len());
         token
     }
 }
 
-/// What a gateway knows of other regions: everything that one had published before its moment is published here, up to its token.
+/// A gateway's watermark and token for each remote region.
+///
+/// Everything that the region published before the watermark has been republished locally, and is
+/// covered by the token.
 #[derive(Debug, Default)]
 pub(crate) struct Moments(Mutex<BTreeMap<Label, (BootTime, ConsistencyToken)>>);
 
 impl Moments {
-    /// A gateway of the region was `age` behind at most when it heard that it is `said` here, and the token covers all that came before.
+    /// Advances the watermark of `region` from a freshness frame.
+    ///
+    /// The remote gateway was at most `age_ns` behind when it received the local clock reading
+    /// `echo_ns`. `token` must cover all records that preceded the frame.
     pub(super) fn hear(
         &self,
         region: Label,
@@ -111,7 +121,7 @@ impl Moments {
         }
     }
 
-    /// How old what is here of a region may be.
+    /// Returns the replication lag of `region`, if it has a watermark.
     pub(super) fn freshness(&self, region: &str, now: BootTime) -> Option<Freshness> {
         let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (moment, token) = moments.get(region)?;
@@ -119,7 +129,8 @@ impl Moments {
     }
 }
 
-/// A gateway's answer: how old another region may be at a peer that has reached a token.
+/// A gateway's freshness response: an upper bound on a remote region's lag, valid at any peer that
+/// has reached the token.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Freshness {
     age_ns: u64,
@@ -127,12 +138,13 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// How old the region may be at the gateway.
+    /// Returns the upper bound on the region's lag at the gateway.
     pub(crate) const fn age(&self) -> Duration {
         Duration::from_nanos(self.age_ns)
     }
 
-    /// Waits until this peer has the records that the age rests on, and returns their token; `None` if they don't come.
+    /// Waits until this peer has applied the records that the age depends on, and returns their
+    /// token. Returns `None` if they do not arrive in time.
     pub(crate) async fn reach(&self, registry: &Registry) -> Option<ConsistencyToken> {
         let token = self.token.parse().ok()?;
         let until = registry.time().now().as_nanos().saturating_add(nanos(RECORDS_PATIENCE));
@@ -141,23 +153,26 @@ impl Freshness {
     }
 }
 
-/// What gateways have said, and this peer may not have applied yet.
+/// Watermarks reported by gateways, which take effect once this peer's own horizon has passed the
+/// time of the response.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
-    /// When the answer came, and the moment before which everything had been published here by then.
+    /// The arrival time of each response and the watermark that it reported, oldest first.
     waiting: VecDeque<(BootTime, BootTime)>,
 }
 
 impl Claims {
-    /// Asked at one moment, a gateway has said by another one that another region is so old here. What it had published may be as young
-    /// as its answer.
+    /// Queues a gateway's report that a remote region lags by `age`.
+    ///
+    /// The age is counted back from the request, but the gateway may have published the records as
+    /// late as the response.
     pub(crate) fn hear(&mut self, (asked, heard): (BootTime, BootTime), age: Duration) {
         if self.waiting.len() < CLAIMS_MAX {
             self.waiting.push_back((heard, before(asked, with_margin(age))));
         }
     }
 
-    /// The latest moment that holds here, where everything is applied that this region had published before `own`.
+    /// Removes the watermarks that have taken effect at `local_horizon`, and returns the latest.
     pub(crate) fn proven(&mut self, own: BootTime) -> Option<BootTime> {
         let holds = self.waiting.partition_point(|(heard, _)| *heard <= own);
         self.waiting.drain(..holds).map(|(_, moment)| moment).max()

@@ -88,7 +88,8 @@ impl Gaps {
         });
     }
 
-    /// Records that the remote gateway has every record that its region published before `moment`.
+    /// Records that the remote gateway has every record that its region published before
+    /// `watermark`.
     pub(super) fn remote_caught_up(&self, moment: BootTime) {
         self.0.send_if_modified(|state| {
             let has_caught_up = state.resumed_at.take_if(|at| *at <= moment).is_some();
@@ -146,7 +147,7 @@ impl Gaps {
         if state.resumed_at.is_some() { Mark::default() } else { state.now }
     }
 
-    /// Records the outcome of a round that began at `began`.
+    /// Records the outcome of a round that began at `start`.
     pub(super) fn end_round(&self, name: &str, began: Mark, outcome: Compared) {
         self.0.send_modify(|state| match (outcome, state.open.get_mut(name)) {
             (Compared::Same(_), gap) => {

@@ -32,16 +32,18 @@ use crate::replicated::{ReplicatedError, Spaces, has_values};
 use crate::rpc::has_reached;
 use crate::types::{ConsistencyToken, PublishError};
 
-/// How long it may take until what an earlier importer had published is applied here.
+/// How long a new importer waits for its predecessor's records to be applied locally.
 const CATCHES_UP: Duration = Duration::from_secs(1);
-/// How long positions are remembered: so many, so far apart.
+/// The capacity of a [`CheckpointHistory`]. At one checkpoint per interval, it spans at least ten
+/// minutes.
 const POSITIONS_MAX: usize = 600;
 const POSITIONS_APART: Duration = Duration::from_secs(1);
-/// Peers that are asked at a time: their answers fit into any socket buffer.
+/// The number of peers that are queried concurrently. Their responses fit in any socket buffer.
 const ASKED_AT_ONCE: usize = 128;
-/// The only target of records that pass through a region.
+/// The only target of records in transit, so that no peer of this region invalidates anything
+/// (W-10).
 const NOBODY: PeerId = PeerId(0);
-/// Why namespaces are dropped.
+/// The reason attached to flushes that replace missing records.
 const MISSING: &str = "records from a remote region are no longer available";
 
 fn outgoing(namespace: &Namespace, kind: RecordKind, note: &Arc<Note>) -> Outgoing {
@@ -56,13 +58,14 @@ fn outgoing(namespace: &Namespace, kind: RecordKind, note: &Arc<Note>) -> Outgoi
     }
 }
 
-/// What a frame says, as this peer would publish it.
+/// Converts received frames into records for the local mesh.
 struct Taking<'a> {
     carried: &'a Carried,
     from: &'a Neighbour,
-    /// It was taken in before. Other regions had it then, and have sources of their own.
+    /// Whether the frame is being applied a second time. Such records stay in this region: other
+    /// regions received the first copy, and have their own databases.
     is_again: bool,
-    /// The largest group that can be published.
+    /// The maximum number of keys that can be published as one group.
     most: usize,
     #[cfg(feature = "planted")]
     planted: super::Planted,
@@ -92,7 +95,7 @@ impl Taking<'_> {
                 let passed = passed.map(|name| Label::new(name).ok());
                 let passed = passed.collect::<Option<Arc<[_]>>>()?;
                 if passed.len() > TARGETS_MAX {
-                    return Some(Vec::new()); // nobody sends it so far round
+                    return Some(Vec::new()); // No valid route is this long.
                 }
                 self.note(&Label::new(region).ok()?, Some(passed))
             }
@@ -161,13 +164,15 @@ impl Taking<'_> {
         Some(all)
     }
 
-    /// The hash of a key whose value travels with it.
+    /// Returns the key hash of a push record.
     fn pushed(&self, text: &[u8]) -> KeyHash {
         PushRecord::read(text).map_or(KeyHash(0), |push| self.carried.hasher.hash(push.key))
     }
 
-    /// What drops all of some namespaces: once for each region whose records may be among those that are missing, since others may get
-    /// only some of these through this one.
+    /// Returns records that flush the given namespaces.
+    ///
+    /// Each flush is published once per region whose records may be missing, because a downstream
+    /// region may import only some of those regions through this one.
     fn clears(&self, names: &[&str]) -> Vec<Outgoing> {
         let mut all = Vec::new();
         let here = &self.from.region;
@@ -183,40 +188,45 @@ impl Taking<'_> {
     }
 }
 
-/// A region whose records are imported, and others whose records come through it.
+/// A directly linked region to import from, and the regions whose records it relays.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Neighbour {
     pub(crate) region: Label,
     pub(crate) others: BTreeSet<Label>,
 }
 
-/// How far another region is in this one, at a peer that has reached a token.
+/// A cursor in a remote region's log, and a local token that covers the records imported before it.
 #[derive(Clone, Debug)]
 pub(super) struct Position {
     cursor: String,
     token: ConsistencyToken,
 }
 
-/// Where another region was, lately, by the clock here: so that records can be asked for again that were passed over.
+/// Recent checkpoints of one neighbour, timestamped with the local clock.
+///
+/// After a route change, the importer rewinds to one of them to request records that it had
+/// skipped.
 #[derive(Debug, Default)]
 pub(crate) struct Positions {
     noted: VecDeque<(BootTime, Position)>,
-    /// Everything was dropped before the first of them: what was published until then is in whatever was loaded since.
+    /// Whether all carried namespaces were flushed before the oldest entry. If so, every cached
+    /// value was loaded after the earlier records, which need not be requested again.
     is_anew: bool,
 }
 
 impl Positions {
-    /// None yet, and everything is dropped.
+    /// Creates an empty history that starts with a flush of all carried namespaces.
     pub(crate) fn anew() -> Self {
         Self { is_anew: true, ..Self::default() }
     }
 
-    /// This gateway has imported up to there.
+    /// Records a cursor up to which this gateway has imported.
     pub(crate) fn note(&mut self, now: BootTime, cursor: &str) {
         self.push(now, Position { cursor: cursor.to_owned(), token: ConsistencyToken::default() });
     }
 
-    /// Another one has. That may be long after everything was dropped.
+    /// Records another gateway's checkpoint. If it is the first entry, it may be much later than
+    /// the flush, so the history cannot count as starting with one.
     pub(super) fn note_of_other(&mut self, now: BootTime, position: Position) {
         self.is_anew &= !self.noted.is_empty();
         self.push(now, position);
@@ -233,7 +243,7 @@ impl Positions {
         self.noted.push_back((now, position));
     }
 
-    /// A cursor before everything that it published from a moment on, if there is one.
+    /// Returns a checkpoint that precedes everything the neighbour published from `time` onwards.
     pub(super) fn before(&self, moment: BootTime) -> Option<&Position> {
         let later = self.noted.partition_point(|(at, _)| *at <= moment);
         let at = if self.is_anew { later.saturating_sub(1) } else { later.checked_sub(1)? };
@@ -241,13 +251,12 @@ impl Positions {
     }
 }
 
-/// Publishes in one region what another one says.
+/// Republishes records from remote regions in the local mesh.
 #[derive(Clone)]
 pub(crate) struct Importer {
     pub(crate) registry: Arc<Registry>,
     pub(crate) spaces: Arc<Spaces>,
     pub(crate) publisher: Publisher,
-    /// What the gateways of this region know of others.
     pub(crate) known: Known,
     pub(crate) carried: Arc<Carried>,
     pub(crate) carriers: Arc<Carriers>,
@@ -256,7 +265,7 @@ pub(crate) struct Importer {
     pub(crate) planted: super::Planted,
 }
 
-/// Why what another region says was not taken in.
+/// An error importing a frame.
 #[derive(Debug, Error)]
 pub(crate) enum NotTaken {
     #[error(transparent)]
@@ -266,7 +275,7 @@ pub(crate) enum NotTaken {
 }
 
 impl Carried {
-    /// Publishes what another region says of values.
+    /// Converts encoded value records from a remote region into records to publish.
     fn values(&self, name: &Namespace, note: &Arc<Note>, texts: Vec<Vec<u8>>) -> Vec<Outgoing> {
         let record = |text: Vec<u8>| {
             let key = ValueRecord::read(&text).map(|said| self.hasher.hash(said.key));
@@ -278,7 +287,7 @@ impl Carried {
 }
 
 impl Importer {
-    /// What was found when values were compared, as this peer publishes it.
+    /// Converts values recovered by anti-entropy into records to publish.
     pub(super) fn values(
         &self,
         from: &Neighbour,
@@ -303,15 +312,19 @@ impl Importer {
         Ok(count)
     }
 
-    /// Waits until everything that was taken in is numbered: no peer's horizon covers what waits in this one's queue, so nothing may be
-    /// said of it before. Returns a token for all that is imported.
+    /// Waits until all imported records have sequence numbers, and returns a token that covers
+    /// them.
+    ///
+    /// No peer's horizon covers records that are still in this peer's publish queue, so they must
+    /// not be reported as imported before this returns.
     pub(super) async fn number_all(&self) -> Result<ConsistencyToken, PublishError> {
         let token = self.registry.token_requests().issue().await?;
         let own = token.marks().get(..1).unwrap_or_default();
         Ok(self.carriers.add(own, self.registry.time().now()))
     }
 
-    /// This gateway goes on from what another one has imported, up to a token that is reached here.
+    /// Continues another gateway's import, so that later tokens also cover its records. This peer
+    /// must have reached `token`.
     pub(super) fn take_over(&self, token: &ConsistencyToken) {
         #[cfg(feature = "planted")]
         if self.planted.own_head {
@@ -320,7 +333,7 @@ impl Importer {
         self.carriers.add(token.marks(), self.registry.time().now());
     }
 
-    /// How old what this gateway has from a region may be.
+    /// Returns the replication lag of `region` at this gateway, if it is known.
     pub(crate) fn freshness(&self, region: &str) -> Option<Freshness> {
         self.moments.freshness(region, self.registry.time().now())
     }
@@ -369,7 +382,10 @@ impl Importer {
         Ok(count)
     }
 
-    /// Does once more what a frame says, now that the sources here have caught up with it, or for the first time what depends on that.
+    /// Applies a frame after the local databases have caught up with it.
+    ///
+    /// Invalidations are repeated. Checkpoints and freshness reports, which were held back until
+    /// now, are applied for the first time.
     pub(super) async fn take_again(
         &self,
         from: &Neighbour,
@@ -379,7 +395,8 @@ impl Importer {
             return self.publish(from, frame, None).await;
         };
         match RecordKind::ALL.get(usize::from(said.kind)) {
-            // The value was right then; it may be gone, and an older one loaded.
+            // The pushed value was correct, but it may have been removed and an older one loaded
+            // since. Invalidate the key instead.
             Some(RecordKind::Push) => {
                 let keys = said.texts.iter().flatten().filter_map(|text| PushRecord::read(text));
                 let texts = keys.map(|push| Some(push.key)).collect();
@@ -388,13 +405,13 @@ impl Importer {
                 let keys = Records { kind, soft, is_group, texts, via, regions, ..*said };
                 self.publish(from, &Frame::Records(keys), None).await
             }
-            // None of them drops what was loaded.
+            // These kinds do not invalidate loaded values.
             Some(RecordKind::Message | RecordKind::Lease | RecordKind::Value) => Ok(0),
             _ => self.publish(from, frame, None).await,
         }
     }
 
-    /// As [`take`](Self::take), for who has it as it came.
+    /// Like [`import`](Self::import), but takes an encoded frame.
     #[cfg(feature = "planted")]
     pub(crate) async fn take_bytes(
         &self,
@@ -402,21 +419,24 @@ impl Importer {
         gaps: &Gaps,
         frame: &[u8],
     ) -> Result<usize, NotTaken> {
-        let frame = postcard::from_bytes(frame).expect("invariant: an exporter's own frame");
+        let frame = postcard::from_bytes(frame).expect("invariant: exporter produces valid frames");
         self.take(from, gaps, &frame).await
     }
 
-    /// How far the streams of a region are in this one, once all of that is applied here. `None` where that is not known, or an importer
-    /// is gone and its last records with it, or it has left out some of the others: who begins anew has everything dropped that they may
-    /// have touched.
+    /// Returns the cursor to resume from, once the records before it are applied locally.
+    ///
+    /// Returns `None` if there is no checkpoint, if the previous importer's last records were lost
+    /// with it, or if the checkpoint omits a relayed region. An import without a cursor starts by
+    /// flushing everything that the skipped records could have affected.
     pub(crate) async fn position(&self, from: &Neighbour) -> Option<String> {
         self.go_on_from(self.noted(&from.region, &from.others)?).await
     }
 
-    /// What the last importer has noted of a region, if the records of these others came with it.
+    /// Returns the last importer's checkpoint for `region`, if it covers all `wanted` relayed
+    /// regions.
     pub(super) fn noted(&self, region: &Label, wanted: &BTreeSet<Label>) -> Option<Position> {
         let noted = self.known.position(region);
-        // Whoever carried less has passed over the rest.
+        // A gateway that carried fewer namespaces skipped the records of the others.
         let own = format!("{:x}.", self.carried.print());
         let mut noted = noted.strip_prefix(&own).unwrap_or_default().split(' ');
         let (cursor, token) = (noted.next()?, noted.next()?);
@@ -428,7 +448,8 @@ impl Importer {
         Some(Position { cursor: cursor.to_owned(), token })
     }
 
-    /// Its cursor, once all before that is applied here.
+    /// Waits until the records before a checkpoint are applied locally, and returns its cursor.
+    /// Returns `None` on timeout.
     pub(super) async fn go_on_from(&self, Position { cursor, token }: Position) -> Option<String> {
         #[cfg(feature = "planted")]
         if self.planted.note_trusted {
@@ -444,6 +465,10 @@ impl Importer {
 
     /// Returns the `peers` that do not confirm, within about a second, that they have applied
     /// everything imported so far. Replicas are checked in `namespace`, or in all carried ones.
+    ///
+    /// Each peer is asked whether it has reached a consistency token. Acknowledgements would not be
+    /// enough: they cover only this gateway's stream, and the write may be in the stream of an
+    /// earlier importer.
     pub(crate) async fn laggards(
         &self,
         peers: Vec<PeerId>,
@@ -481,13 +506,13 @@ mod tests {
     fn a_cursor_is_found_from_before_a_moment() {
         let mut positions = Positions::default();
         (10..20).for_each(|at| positions.note(second(at), &at.to_string()));
-        assert_eq!(before(&positions, 9), None, "it may have passed something over");
+        assert_eq!(before(&positions, 9), None, "records before the history may have been skipped");
         assert_eq!(before(&positions, 12), Some("12"));
         assert_eq!(before(&positions, 99), Some("19"));
         let mut positions = Positions::anew();
         assert_eq!(before(&positions, 9), None);
         positions.note(second(10), "10");
-        assert_eq!(before(&positions, 9), Some("10"), "all from before that was dropped");
+        assert_eq!(before(&positions, 9), Some("10"), "the flush should cover earlier records");
         let mut idle = Positions::anew();
         idle.note_of_other(second(10), positions.noted[0].1.clone());
         assert_eq!((before(&idle, 9), before(&idle, 10)), (None, Some("10")));

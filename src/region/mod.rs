@@ -16,7 +16,7 @@
 //! | `routes` | Path-vector routing between regions |
 //! | `client` | [`Regions`]: requests from a peer to its gateways |
 //! | `operation` | [`Wait`]: waits for a write to reach other regions |
-//! | `progress` | Stages of a write, and the peers that have not applied it |
+//! | `progress` | Stages of a write, and the query that asks for them |
 //! | `key` | [`FederatedKey`]: keys with origin labels |
 //! | `freshness` | Cross-region freshness watermarks |
 //! | `values` | Export of replicated values |
@@ -81,10 +81,10 @@ use crate::watch::Cursor;
 /// healthy writers in its region, and the gateway's own clock may be wrong too.
 const IMPORTED_VERSION_MAX: u64 = VERSION_MAX / 2;
 
-/// The namespaces whose records cross, and how their keys are hashed.
+/// The namespaces that a gateway forwards to and from other regions.
 #[derive(Debug)]
 pub(crate) struct Carried {
-    /// The region that they leave and enter.
+    /// The gateway's own region.
     here: Label,
     names: BTreeSet<String>,
     hasher: KeyHasher,
@@ -106,24 +106,28 @@ impl Carried {
         self.names.iter().map(String::as_str).filter(|name| is_replicated(spaces, name)).collect()
     }
 
-    /// A cursor, and whose it is: of a gateway that carries just these. One that carried less has passed over the rest.
+    /// Prefixes `cursor` with the fingerprint of the carried namespaces.
+    ///
+    /// A cursor is valid only for the same set of namespaces: a gateway that carried fewer has
+    /// skipped the records of the others.
     fn mark(&self, cursor: &str) -> String {
         format!("{:x}.{cursor}", self.print())
     }
 
-    /// The cursor in that, if it is one of our own.
+    /// Parses a [tagged cursor](Self::tag_cursor). Returns `None` if it is malformed or was issued
+    /// for different namespaces.
     pub(crate) fn read_mark(&self, text: &str) -> Option<Cursor> {
         let (_, cursor) = text.split_once('.').filter(|_| self.is_own(text))?;
         cursor.parse().ok()
     }
 
-    /// Whether a gateway that carries just these has marked a cursor.
+    /// Returns `true` if a tagged cursor was issued for exactly these namespaces.
     fn is_own(&self, text: &str) -> bool {
         let print = text.split_once('.').map_or("", |(print, _)| print);
         u64::from_str_radix(print, 16) == Ok(self.print())
     }
 
-    /// Stands for their names.
+    /// Returns a hash of the namespace names, which gateways compare to detect mismatches.
     fn print(&self) -> u64 {
         self.hasher.hash(self.all().join(" ").as_bytes()).0
     }
@@ -133,7 +137,8 @@ impl Carried {
     }
 }
 
-/// Whether records of a kind only drop something: then they may come in any order, and twice.
+/// Returns `true` if records of this kind only invalidate entries, so that they can safely be
+/// reordered or applied twice.
 const fn only_drops(kind: RecordKind) -> bool {
     use RecordKind::{Cascade, Key, Namespace, Pattern, Prefix, Tag};
     matches!(kind, Key | Cascade | Tag | Prefix | Pattern | Namespace)

@@ -24,15 +24,18 @@ use crate::rpc::has_reached;
 use crate::types::{ConsistencyToken, PublishError};
 use crate::view::OperationStats;
 
-/// Unless the caller says otherwise: for an invalidation, and for anything, which may be long values.
+/// The default timeout when waiting for an invalidation.
 const INVALIDATION_PATIENCE: Duration = Duration::from_secs(30);
+/// The default timeout for other waits, which may cover large values.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Whatever the caller says.
+/// Longer timeouts are clamped to this.
 const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
-/// One look takes a round trip, and as long as a gateway waits for a peer that is stopped. On a link that is far behind each next one may
-/// take as long as all before it.
+/// The minimum timeout of a status query: one round trip, plus the time a gateway waits for an
+/// unresponsive peer. If a link is far behind, each retry may take as long as all earlier attempts
+/// together.
 const LOOK: Duration = Duration::from_millis(2_500);
-/// Callers of one peer who wait at a time: as many as a link serves. Beyond it they are refused before they publish.
+/// The maximum number of concurrent waits per peer, which matches the number of requests a link
+/// serves. Further calls are refused before they publish.
 const PENDING_MAX: usize = 1_024;
 
 /// A write and its progress in other regions.
@@ -130,14 +133,16 @@ pub enum OperationError {
 #[must_use = "await it to wait for other regions; dropping it does not cancel an invalidation"]
 pub struct Wait<'a> {
     regions: &'a Regions,
-    /// Publishes, where that is yet to be done.
+    /// Publishes the write if necessary, and yields its operation ID.
     id: BoxFuture<'a, Result<ConsistencyToken, OperationError>>,
-    /// Keeps the invalidation in `id` from taking effect on drop after an error said that nothing
-    /// was published.
+    /// Keeps the invalidation in `id` from taking effect on drop, after an error has reported that
+    /// nothing was published.
     refusal: Refusal,
-    /// Where the write is known: its namespace, and the regions that its parts are limited to.
+    /// The namespace of the write, if known.
     namespace: Option<String>,
+    /// The destination regions of each part of the write. `None` stands for all regions.
     scopes: BTreeSet<Option<Arc<[Label]>>>,
+    /// The regions passed to [`in_regions`](Self::in_regions).
     named: Option<BTreeSet<String>>,
     stage: Stage,
     quorum: Option<usize>,
@@ -238,10 +243,12 @@ impl Regions {
     /// Returns [`OperationError::Publish`] if the peer has left the mesh or too many token requests
     /// are pending.
     pub async fn id(&self) -> Result<ConsistencyToken, OperationError> {
-        let began_as = PeerName::new(self.mesh.name()).expect("invariant: it has started").id();
+        let began_as =
+            PeerName::new(self.mesh.name()).expect("invariant: name was validated at startup").id();
         Ok(self.mesh.token().await?.own_part(began_as))
     }
 
+    /// Returns `true` if any local gateway has applied the write.
     async fn is_exported(&self, id: &ConsistencyToken) -> bool {
         let has = |peer| async move {
             has_reached(self.mesh.parts().0.token_requests(), peer, id).await.then_some(())
@@ -249,7 +256,8 @@ impl Regions {
         first(self.gateways().map(has).collect()).await.is_some()
     }
 
-    /// Has the gateways here send an inquiry after all that a token of this region is about.
+    /// Asks the local gateways to forward `query` behind the records covered by a local `token`,
+    /// and returns the first response.
     pub(super) async fn pass_on(
         &self,
         token: &ConsistencyToken,
@@ -261,7 +269,7 @@ impl Regions {
         timeout(patience, first(asked)).await.ok()?
     }
 
-    /// Asks until a region has come to a stage, and notes each answer.
+    /// Polls a region until it reaches the stage in `query`, storing each response in `current`.
     async fn pursue(&self, id: &ConsistencyToken, inquiry: Inquiry, known: &mut Progress) {
         let began = Instant::now();
         while known.stage < inquiry.stage {
@@ -281,7 +289,10 @@ impl Regions {
         }
     }
 
-    /// One inquiry. While it waits for a slow peer there, it is noted that the link is not to blame.
+    /// Sends one status query.
+    ///
+    /// If the response is delayed by a slow peer in the remote region, a second query advances
+    /// `current` to [`Stage::Imported`], so that a timeout does not blame the link.
     async fn look(
         &self,
         id: &ConsistencyToken,
@@ -392,7 +403,7 @@ impl Wait<'_> {
         if self.patience.is_zero() {
             return Err(OperationError::ZeroTimeout);
         }
-        // While no gateway is alive nobody can tell.
+        // The carried namespaces are unknown while no gateway is alive.
         let carried = self.regions.carried();
         let stays = |name: &&String| !carried.is_empty() && !carried.contains(*name);
         if let Some(namespace) = self.namespace.as_ref().filter(stays) {
@@ -450,7 +461,7 @@ impl<'a> IntoFuture for Wait<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            // Who only wants the id waits for nobody.
+            // Waiting for `Sent` only returns the ID, so it needs no slot.
             if self.stage == Stage::Sent {
                 return self.run().await;
             }
@@ -462,7 +473,7 @@ impl<'a> IntoFuture for Wait<'a> {
     }
 }
 
-/// A place among those who wait.
+/// A guard that counts a wait towards [`PENDING_MAX`] and records its outcome in the statistics.
 struct Pending<'a> {
     mesh: &'a Mesh,
     since: Instant,

@@ -1,8 +1,4 @@
-//! Stages of a cross-region write, and the check for peers that have not applied it.
-//!
-//! The importing gateway asks each peer whether it has reached a consistency token.
-//! Acknowledgements would not be enough: they cover only this gateway's stream, and the write may
-//! be in the stream of an earlier importer.
+//! Stages of a cross-region write, and the query that asks a remote region for them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,9 +7,10 @@ use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// No honest question or answer is longer. Others are passed over.
+/// The maximum encoded size of a status request or response. Valid ones are never longer, so longer
+/// ones are ignored.
 pub(super) const INQUIRY_BYTES_MAX: usize = 4_096;
-/// Peers that an answer names, of each kind.
+/// The maximum length of each list of peers in a [`Progress`].
 pub(super) const NAMED_MAX: usize = 16;
 
 /// How far a write has propagated towards another region.
@@ -21,7 +18,7 @@ pub(super) const NAMED_MAX: usize = 16;
 /// Stages are ordered, and each implies the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(clippy::exhaustive_enums, reason = "there is nothing after the last")]
+#[expect(clippy::exhaustive_enums, reason = "no stage can follow `Applied`")]
 pub enum Stage {
     /// The writer has published the write in its own region.
     Sent,
@@ -83,21 +80,23 @@ impl Progress {
     }
 }
 
-/// A question for the region at the end of a way, which travels behind the records that it is about.
+/// A query for the progress of a write in a remote region.
+///
+/// It is queued behind the write's records and follows the same route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Inquiry {
-    /// The regions that it has left, first that of the write.
+    /// The regions that have forwarded the query, starting with the writer's.
     pub(super) passed: Vec<String>,
-    /// The one that is asked.
+    /// The target region.
     pub(super) region: String,
-    /// That of the write, if it is known.
+    /// The namespace of the write, if known.
     pub(super) namespace: Option<String>,
-    /// Nothing beyond this is looked into.
+    /// The stage that the requester waits for. Later stages are not checked.
     pub(super) stage: Stage,
     pub(super) patience: std::time::Duration,
 }
 
-/// The first answer of several who are asked at once.
+/// Runs `futures` concurrently and returns the first output that is `Some`.
 pub(super) async fn first<A>(asked: Vec<impl Future<Output = Option<A>>>) -> Option<A> {
     let mut asked: stream::FuturesUnordered<_> = asked.into_iter().collect();
     loop {

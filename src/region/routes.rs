@@ -5,15 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Regions on the way to another one, that one last.
+/// The regions on a route, from the next hop to the destination.
 pub(crate) type Path = Vec<String>;
 
-/// Longer ways are not taken.
+/// The maximum number of hops in a route.
 const PATH_MAX: usize = 8;
-/// Ways that one neighbour can tell of.
+/// The maximum number of paths accepted from one neighbour.
 pub(super) const PATHS_MAX: usize = 64;
 
-/// The shortest way to each region from `own`; of several the first by name, so that all gateways of a region choose the same.
+/// Returns the shortest path from `local_region` to each reachable region.
+///
+/// Ties are broken by name, so that all gateways of a region choose the same path.
 pub(crate) fn routes(
     own: &str,
     connected: &BTreeSet<String>,
@@ -38,7 +40,7 @@ pub(crate) fn routes(
     routes
 }
 
-/// Whose records come through a neighbour.
+/// Returns the regions whose records are relayed by `neighbour`.
 pub(crate) fn through(routes: &BTreeMap<String, Path>, neighbour: &str) -> BTreeSet<String> {
     let through = |path: &Path| path.len() > 1 && path[0] == neighbour;
     routes.iter().filter(|(_, path)| through(path)).map(|(to, _)| to.clone()).collect()
@@ -52,7 +54,7 @@ mod tests {
         text.split_whitespace().map(ToOwned::to_owned).collect()
     }
 
-    /// The ways that a region finds when all have told their own often enough, over these links.
+    /// Returns the routes of `local_region` after advertisements over `links` have converged.
     fn settled(links: &[(&str, &str)], own: &str) -> BTreeMap<String, Path> {
         let with = |region: &str| -> BTreeSet<String> {
             let other = |&(one, two): &(&str, &str)| match region {

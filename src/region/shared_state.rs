@@ -18,22 +18,22 @@ use crate::replicated::{Replicated, ReplicatedError};
 use crate::types::{Figure, Raw};
 use crate::view::MemberState;
 
-/// The namespace that holds it.
+/// The replicated namespace that stores the state.
 pub(super) const NAMESPACE: &str = "weft.regions";
-/// For how long it stands what a gateway says of itself, if it does not say so again.
+/// The time to live of a gateway's links, which it must refresh periodically.
 pub(super) const STANDS: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// A handle to the state that the gateways of a region share.
 #[derive(Clone)]
 pub(crate) struct Known(Replicated<Vec<u8>>);
 
-/// The regions that a gateway has links with.
+/// The links and namespaces that a gateway advertises to its region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Links {
     pub(super) connected: BTreeSet<String>,
-    /// It has no connection now, but a link, or there was a way lately.
+    /// Regions that are configured or were recently reachable, but have no connection now.
     pub(super) cut: BTreeSet<String>,
-    /// The namespaces that it carries.
+    /// The namespaces that the gateway carries.
     pub(super) carried: BTreeSet<String>,
 }
 
@@ -64,7 +64,7 @@ impl Known {
         mesh.replicated(NAMESPACE, Raw).open().await.map(Self)
     }
 
-    /// In a namespace that is held already.
+    /// Wraps a replicated namespace that is already open.
     #[cfg(feature = "planted")]
     pub(crate) const fn of(held: Replicated<Vec<u8>>) -> Self {
         Self(held)
@@ -79,7 +79,7 @@ impl Known {
         String::from_utf8(text).unwrap_or_default()
     }
 
-    /// A gateway says with which regions it has links; it has to be said again while that [stands](STANDS).
+    /// Publishes a gateway's links. They expire after [`LINKS_TTL`].
     pub(super) async fn set_links(
         &self,
         gateway: &str,
@@ -90,7 +90,7 @@ impl Known {
         self.0.set(links_key(gateway), &text.into_bytes()).ttl(STANDS).await
     }
 
-    /// It is one no more.
+    /// Removes a gateway's links, so that its peer stops counting as a gateway.
     pub(super) async fn forget(&self, gateway: &str) -> Result<(), ReplicatedError> {
         self.0.delete(links_key(gateway)).await
     }
@@ -102,7 +102,8 @@ impl Known {
         Links { connected, cut, carried }
     }
 
-    /// The live gateways of this region: those that are connected with another one come first, in the order in which they import from it.
+    /// Returns the live gateways of this region. Those connected to `region` come first, in
+    /// election order.
     pub(super) fn gateways(&self, mesh: &Mesh, region: &str) -> Vec<LiveGateway> {
         let hasher = mesh.parts().1.hasher();
         let mut gateways = Vec::new();
@@ -123,17 +124,17 @@ impl Known {
         gateways.into_iter().map(|(_, gateway)| gateway).collect()
     }
 
-    /// A neighbour says by which regions it reaches others.
+    /// Stores the paths that a neighbour has advertised.
     pub(super) async fn set_paths(&self, neighbour: &Label, rows: &[Vec<&str>]) {
         let rows: Vec<String> = rows.iter().map(|row| row.join(" ")).collect();
         let (key, text) = (paths_key(neighbour.as_str()), rows.join("\n"));
         if self.text(key.clone()) != text {
-            // It says so again before long.
+            // Errors can be ignored, because the neighbour repeats its advertisement.
             let _ = self.0.set(key, &text.into_bytes()).await;
         }
     }
 
-    /// By which regions others are reached from this one.
+    /// Returns this region's route to each reachable region.
     pub(super) fn routes(&self, mesh: &Mesh) -> BTreeMap<String, Path> {
         let gateways = self.gateways(mesh, "").into_iter();
         let connected: BTreeSet<String> =
@@ -147,7 +148,7 @@ impl Known {
         routes(own, &connected, &told.collect())
     }
 
-    /// Whether this region is to import nothing from another one.
+    /// Returns `true` if importing from `region` is paused.
     pub(super) fn is_paused(&self, region: &str) -> bool {
         !self.text(paused_key(region)).is_empty()
     }
@@ -160,7 +161,7 @@ impl Known {
         }
     }
 
-    /// Where another region is, as its importer writes it.
+    /// Returns the encoded checkpoint for `region`, or an empty string if there is none.
     pub(super) fn position(&self, region: &Label) -> String {
         self.text(position_key(region))
     }

@@ -51,6 +51,7 @@ pub struct GatewayStatus {
     pub unlike: Vec<String>,
 }
 
+/// The live counters behind [`GatewayStatus`].
 #[derive(Debug, Default)]
 pub(super) struct Figures {
     pub(super) exported: AtomicU64,

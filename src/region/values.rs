@@ -12,31 +12,33 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use crate::replicated::Pieces;
 
-/// Streams and namespaces that are remembered. Beyond it all are forgotten, and less is said of what is between two records.
+/// The maximum number of tracked pairs of namespace and stream. At the limit all are forgotten, so
+/// the next record of each covers only its own sequence number.
 const STREAMS_MAX: usize = 16_384;
 
-/// See the module.
+/// Rewrites value records for export, adding their original writer and sequence range.
 #[derive(Debug, Default)]
 pub(super) struct Values {
-    /// Texts that are too long for one record.
+    /// Reassembles values that span several records.
     pieces: Pieces,
-    /// The last record of each namespace and stream: those after it are of others, up to the next one.
+    /// The sequence number of the last record of each namespace and stream. Records between it and
+    /// the next one belong to other namespaces.
     last: BTreeMap<(Arc<str>, Origin), u64>,
 }
 
-/// What comes of a record.
+/// The result of exporting a value record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Told {
-    /// This text.
+    /// The encoded record to send.
     Text(Vec<u8>),
-    /// Nothing yet, or ever.
+    /// There is nothing to send, because the record is a fragment of an incomplete value.
     Nothing,
-    /// What it said is not to be had here.
+    /// The value is unavailable, and must be recovered by anti-entropy.
     Missing,
 }
 
 impl Values {
-    /// What to say of a record of such a namespace.
+    /// Converts a value record of `namespace` to its exported form.
     pub(super) fn tell(
         &mut self,
         namespace: &Arc<str>,
@@ -54,7 +56,8 @@ impl Values {
                         Some(said) => self.text(namespace, (origin, last), said),
                         None => self.missing(namespace, origin, last),
                     },
-                    // They come in their order: the first ones are gone.
+                    // Fragments arrive in order, so if the last one does not complete the value,
+                    // earlier ones were lost.
                     (None, is_full) if is_full || at + 1 == of => {
                         self.missing(namespace, origin, seq)
                     }
@@ -82,12 +85,12 @@ impl Values {
         }
         let last = self.last.insert((Arc::clone(namespace), origin), seq);
         let from = last.map_or(seq, |last| (last + 1).min(seq));
-        // Of what came from elsewhere this mesh is not the first.
+        // A relayed record keeps its original writer and sequence range.
         let of = said.of.or(Some((origin, from, seq)));
         ValueRecord { of, ..said }.text().map_or(Told::Missing, Told::Text)
     }
 
-    /// Records are missing: what comes next follows nothing.
+    /// Forgets all state after records were lost, so that no later record claims to cover them.
     pub(super) fn begin_anew(&mut self) {
         *self = Self::default();
     }
@@ -125,7 +128,7 @@ mod tests {
         });
         assert_eq!(values.tell(&name, (origin, 8), &text(set(b"v"))), said(6, set(b"v")));
         assert_eq!(values.tell(&name, (origin, 9), &text(ValueChange::Cut)), Told::Missing);
-        // What was cut is not taken for said.
+        // The range excludes the record that was cut.
         assert_eq!(values.tell(&name, (origin, 12), &text(set(b"v"))), said(10, set(b"v")));
         let long = text(set(&value));
         let pieces: Vec<_> = (0..).map_while(|at| ValueRecord::piece(&long, 1, at)).collect();
@@ -137,10 +140,14 @@ mod tests {
         let of = Some((origin, 13, end));
         let whole = ValueRecord { of, ..record(set(&value)) }.text().unwrap();
         assert!(values.tell(&name, (origin, end), last) == Told::Text(whole.clone()));
-        assert_eq!(values.tell(&name, (origin, 99), last), Told::Missing, "its beginning");
+        assert_eq!(
+            values.tell(&name, (origin, 99), last),
+            Told::Missing,
+            "earlier fragments are missing"
+        );
         let next = values.tell(&name, (origin, 102), &text(set(b"v")));
-        assert_eq!(next, said(100, set(b"v")), "the long one is not taken for said");
-        // What came from elsewhere keeps its number.
+        assert_eq!(next, said(100, set(b"v")), "range should exclude the incomplete value");
+        // A relayed record keeps its original sequence range.
         let from = Origin { peer: PeerId(3), boot: Boot(4) };
         assert!(values.tell(&name, (from, 1), &whole) == Told::Text(whole));
     }

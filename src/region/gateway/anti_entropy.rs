@@ -20,23 +20,24 @@ use crate::region::frame::{Frame, Frames};
 use crate::region::gaps::Compared;
 use crate::replicated::answer;
 
-/// How often values are compared though nothing is known to be missing.
+/// The interval between rounds when no values are known to be missing.
 const COMPARE_EVERY: Duration = Duration::from_secs(300);
+/// The delay before the first periodic round of an import.
 const COMPARE_FIRST: Duration = Duration::from_secs(10);
 /// The delay before a failed round is retried.
 const REST: Duration = Duration::from_secs(5);
 /// The same delay while a gap is open, because writers may be waiting for it to close.
 const REST_WITH_GAP: Duration = Duration::from_millis(500);
-/// After so long without an answer it is tried again.
+/// A round is abandoned and retried after this long without a response.
 const SILENCE: Duration = Duration::from_secs(30);
-/// Messages of one answer that wait here. Beyond it the link waits.
+/// The number of response messages that are buffered before reading from the link pauses.
 const MESSAGES_MAX: usize = 64;
 
-/// When to compare which namespaces, beside those of which something is said to be missing.
+/// The schedule of periodic rounds and retries. Rounds for new gaps run immediately instead.
 struct Plan {
-    /// All of them.
+    /// When the next round over all carried namespaces is due.
     all_at: Instant,
-    /// Those that could not be compared, or not whole.
+    /// Namespaces whose last round failed or was incomplete.
     left: BTreeSet<String>,
     left_at: Instant,
 }
@@ -50,12 +51,12 @@ impl Plan {
         if self.left.is_empty() { self.all_at } else { self.all_at.min(self.left_at) }
     }
 
-    /// Nothing is imported on this connection now, so there is nothing to compare.
+    /// Postpones all rounds while the connection is not importing.
     fn put_off(&mut self, now: Instant) {
         (self.all_at, self.left_at) = (now + COMPARE_FIRST, now + COMPARE_FIRST);
     }
 
-    /// What is due of all that is carried.
+    /// Returns the namespaces that are due, and advances the schedule.
     fn take(&mut self, now: Instant, carried: Vec<&str>) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         if now >= self.left_at {
@@ -69,7 +70,7 @@ impl Plan {
     }
 }
 
-/// The gateway at the other end of a connection.
+/// The replica of the gateway at the other end of a connection.
 struct Linked<'a> {
     connection: &'a Connection,
     answers: mpsc::Receiver<Vec<u8>>,
@@ -86,15 +87,17 @@ impl OtherSide for Linked<'_> {
 }
 
 impl Inner {
-    /// Compares whenever something is said to be missing, and now and then: first when an import is under way for some time, since who
-    /// imported before may not have come to it.
+    /// Runs anti-entropy whenever a gap opens, and periodically.
+    ///
+    /// The first periodic round runs soon after the import starts, because the previous importer
+    /// may have stopped before its own was due.
     pub(super) async fn see_to_values(
         self: Arc<Self>,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
         let mut plan = Plan::new(Instant::now());
         loop {
-            // Woken or not, there may be something to do.
+            // Wait for a gap or for the next scheduled round, whichever comes first.
             let _ = timeout_at(plan.next(), connection.gaps.due()).await;
             let mut names = connection.gaps.take_due();
             let from = connection.from.get().filter(|_| !connection.is_spent.load(Relaxed));
@@ -128,7 +131,7 @@ impl Inner {
         }
     }
 
-    /// Answers another gateway that compares. It has one question at a time.
+    /// Responds to a remote gateway's anti-entropy request. Each connection serves one at a time.
     pub(super) async fn answer_comparison(
         self: Arc<Self>,
         connection: Arc<Connection>,
@@ -158,7 +161,11 @@ mod tests {
             assert!(plan.next() > now);
         }
         now = plan.next();
-        assert_eq!(plan.take(now, vec!["carts"]).len(), 2, "both are due then");
+        assert_eq!(
+            plan.take(now, vec!["carts"]).len(),
+            2,
+            "retry and periodic round should both be due"
+        );
         assert!(plan.next() > now);
     }
 }

@@ -1,7 +1,7 @@
 //! Shared state of one connection to a remote gateway.
 //!
-//! Frames are sent either immediately or as *promises*: barriers that are sent only after every
-//! record published before them. The connection also matches responses to pending requests.
+//! Frames are sent either immediately or as *barriers*, which wait until every record published
+//! before them has been sent. The connection also matches responses to pending requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,36 +18,39 @@ use crate::region::gaps::Gaps;
 use crate::region::import::Neighbour;
 use crate::region::progress::Progress;
 
-/// Promises that are not kept yet, tokens that are waited for, and frames that wait to be sent: beyond it nothing is promised.
+/// The maximum number of queued barriers, and of concurrent request tasks, per connection. Further
+/// ones are dropped.
 pub(super) const PROMISES_MAX: usize = 1_024;
 
-/// Who waits for an answer of the other side.
+/// Delivers the remote gateway's response to a waiting requester.
 type Awaited = oneshot::Sender<Option<Progress>>;
 
-/// See the module.
+/// State shared by the tasks that use a connection.
 pub(super) struct Connection {
     sender: AsyncMutex<Sender>,
-    /// The other side has asked for what this region publishes, and then said that it is enough.
+    /// Whether the remote gateway is subscribed to this region's records.
     pub(super) is_exporting: AtomicBool,
+    /// Whether the remote gateway has cancelled its subscription.
     pub(super) is_enough: AtomicBool,
-    /// Regions whose records it gets through this one.
+    /// The regions whose records are relayed to the remote gateway, and their watermarks.
     pub(super) others: Mutex<Vec<(String, RegionHorizon)>>,
-    /// What is imported over it, once something is, and that nothing is taken in any more.
+    /// The source of the import over this connection, set when the import starts.
     pub(super) from: OnceLock<Neighbour>,
+    /// Whether the import has stopped. A connection is used for at most one import.
     pub(super) is_spent: AtomicBool,
-    /// Nothing was known of what is imported over it, so that everything is dropped first.
+    /// Whether the import started without a cursor, so that its first flush is expected.
     pub(super) is_new: AtomicBool,
-    /// The other gateway carries other namespaces than this one.
+    /// Whether the remote gateway carries different namespaces than this one.
     pub(super) carries_others: AtomicBool,
     /// The replicated namespaces in which this import may have missed values.
     pub(super) gaps: Gaps,
-    /// The other side compares, and is being answered.
+    /// Whether an anti-entropy request from the remote gateway is being served.
     pub(super) is_answering: AtomicBool,
-    /// Who takes what the other side answers to that.
+    /// Delivers response messages to this gateway's current anti-entropy round.
     pub(super) answers: Mutex<Option<mpsc::Sender<Vec<u8>>>>,
     promises: Mutex<Vec<Frames>>,
     pub(super) promised: Notify,
-    /// By number, who waits for what the other side is to say; nobody any more when it has ended.
+    /// Requests that await a response, by ID. `None` once the connection has closed.
     awaited: Mutex<Option<BTreeMap<u64, Awaited>>>,
 }
 
@@ -71,32 +74,35 @@ impl Connection {
         }
     }
 
-    /// Sends frames. Not to be cancelled: a message that is cut off ends the connection.
+    /// Sends frames immediately.
+    ///
+    /// This method is not cancel safe: a partly written message breaks the connection.
     pub(super) async fn send(&self, frames: &Frames) -> io::Result<()> {
         self.sender.lock().await.send(frames).await
     }
 
-    /// Whether records go to the other side: those that came from a region, or those of this one.
+    /// Returns `true` if this connection exports the records of region `source`, or those of this
+    /// region if it is `None`.
     pub(super) fn exports(&self, of: Option<&str>) -> bool {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_exporting.load(Relaxed)
             && of.is_none_or(|of| others.iter().any(|(other, _)| other == of))
     }
 
-    /// The other side has compared: who asked for that goes on when there is room.
+    /// Passes a response message to the current anti-entropy round, waiting for channel capacity.
     pub(super) async fn compared(&self, says: &[u8]) {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(answers) = answers {
-            // Whoever asked may have given up.
+            // The round may have ended already.
             let _ = answers.send(says.to_vec()).await;
         }
     }
 
-    /// Says this when all is said that is published here by now.
+    /// Queues `frame` to be sent after all records that have been published so far.
     pub(super) fn promise(&self, frame: &Frame<'_>) -> io::Result<()> {
         let frames = Frames::one(frame)?;
         let mut promises = self.promises.lock().unwrap_or_else(PoisonError::into_inner);
-        // Who reads nothing hears nothing.
+        // Drop the frame if the remote gateway is not keeping up.
         if promises.len() < PROMISES_MAX {
             promises.push(frames);
             self.promised.notify_one();
@@ -108,7 +114,8 @@ impl Connection {
         std::mem::take(&mut self.promises.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Somebody waits for what the other side is to say; not for longer than the connection lasts.
+    /// Registers a request and returns a receiver for its response. The receiver fails when the
+    /// connection closes.
     pub(super) fn wait_for(&self, number: u64) -> oneshot::Receiver<Option<Progress>> {
         let (said, is_said) = oneshot::channel();
         if let Some(all) = &mut *self.awaited.lock().unwrap_or_else(PoisonError::into_inner) {
@@ -118,15 +125,15 @@ impl Connection {
         is_said
     }
 
-    /// It has said that.
+    /// Completes the pending request `id`.
     pub(super) fn heard(&self, number: u64, progress: Option<Progress>) {
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
         let said = awaited.as_mut().and_then(|all| all.remove(&number));
-        // Whoever waited may have given up.
+        // The requester may have timed out.
         said.map(|said| said.send(progress));
     }
 
-    /// The connection has ended.
+    /// Fails all pending requests and the current anti-entropy round.
     pub(super) fn end(&self) {
         *self.awaited.lock().unwrap_or_else(PoisonError::into_inner) = None;
         *self.answers.lock().unwrap_or_else(PoisonError::into_inner) = None;

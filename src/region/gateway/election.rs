@@ -21,23 +21,25 @@ use crate::region::import::Neighbour;
 use crate::region::routes::{PATHS_MAX, Path, through};
 use crate::region::shared_state::{Links, STANDS};
 
-/// For how long the ways to other regions have to stay the same before records come by them.
+/// How long a route change must persist before the import is restarted to follow it.
 const SETTLES: Duration = Duration::from_secs(1);
-/// How often a neighbour is told of the same ways.
+/// The interval at which unchanged paths are advertised again.
 const TOLD_FOR: Duration = Duration::from_secs(10);
-/// For so long a region that was reached through others is still listed, and waited for.
+/// How long an unreachable region that had an indirect route is still listed and waited for.
 const MISSED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
-/// How often it is looked at who imports.
+/// The interval at which the election is re-evaluated.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 impl Inner {
-    /// Has the first of the connected gateways import.
+    /// Advertises this gateway's links, and starts or stops imports as the election result and the
+    /// routes change.
     pub(super) async fn see_to_imports(self: Arc<Self>) {
         let known = &self.importer.known;
         let mut told: Option<(String, Links)> = None;
         let mut told_at = Instant::now();
         let mut unlike = Vec::new();
-        // Since when the records of other regions should come another way.
+        // When the set of regions that each neighbour should relay began to differ from the running
+        // import.
         let mut changes = BTreeMap::<Label, Instant>::new();
         let mut reached = Reached::default();
         loop {
@@ -50,7 +52,7 @@ impl Inner {
             let links = self.links(&connected, &reached);
             let says = (self.mesh.status().name, links);
             if told.as_ref() != Some(&says) || told_at.elapsed() > STANDS / 3 {
-                // Another peer may have the name that was ours.
+                // This peer was renamed, and another peer may now have the old name.
                 if let Some((name, _)) = told.filter(|(name, _)| *name != says.0) {
                     let _ = known.forget(&name).await;
                 }
@@ -96,13 +98,14 @@ impl Inner {
                 }
                 let importing = importing.is_some();
                 if is_ours && !importing {
-                    // The oldest connection: a gateway that has just begun knows less of what was before it.
+                    // Prefer the oldest connection: a recently started gateway knows less of its
+                    // region's history.
                     let with = |session: &Session| session.region == region;
                     let is_fresh = |session: &Session| !session.connection.is_spent.load(Relaxed);
                     let mut all = sessions.iter_mut();
                     let Some((&number, session)) = all.find(|(_, one)| with(one) && is_fresh(one))
                     else {
-                        // All have brought what they had: they begin anew.
+                        // Every connection has already been used for an import, so reconnect.
                         drop(all);
                         let spent = sessions.values().filter(|one| with(one));
                         spent.for_each(|session| session.task.abort());
@@ -116,7 +119,7 @@ impl Inner {
                 } else if !is_ours && importing {
                     let of = region.clone();
                     log::info!(region = %of, "stopped importing: paused, or another gateway took over");
-                    // The other side may import over the same connection, which stays.
+                    // Keep the connection open, because the remote gateway may import over it.
                     for session in
                         sessions.values_mut().filter(|one| one.region == region && one.imports)
                     {
@@ -133,7 +136,7 @@ impl Inner {
         }
     }
 
-    /// What this gateway says of itself.
+    /// Returns the links that this gateway advertises.
     fn links(&self, connected: &BTreeSet<Label>, reached: &Reached) -> Links {
         let connected = connected.iter().map(|region| region.as_str().to_owned()).collect();
         let linked: BTreeSet<String> = self.keys.keys().chain(reached.0.keys()).cloned().collect();
@@ -155,7 +158,7 @@ impl Inner {
             let through = from.others.clone();
             log::info!(%region, ?through, is_new, "started importing");
             let others = from.others.iter().map(Label::as_str).collect();
-            // Another gateway may have taken over meanwhile.
+            // Another gateway may have taken over while this one waited for a cursor.
             if !self.sessions().get(&number).is_some_and(|session| session.imports) {
                 return Ok(());
             }
@@ -170,8 +173,10 @@ impl Inner {
         }
     }
 
-    /// Where a neighbour was when this region had all that others had published whose records come through it now: what it has passed on
-    /// since is read again.
+    /// Returns a cursor from which to replay a neighbour's records after a route change.
+    ///
+    /// It is the neighbour's cursor at the oldest watermark of the regions that it now relays, so
+    /// that everything it has relayed since then is read again.
     async fn position_before(&self, from: &Neighbour) -> Option<String> {
         let (now, regions) = (self.importer.registry.time().now(), self.regions());
         let mut since = now;
@@ -187,7 +192,8 @@ impl Inner {
         self.importer.go_on_from(position).await
     }
 
-    /// Notes where the gateway that imports from a region is: this one may take over just when a way changes.
+    /// Records the current importer's checkpoint, in case this gateway takes over just as a route
+    /// changes.
     fn follow_importer(&self, region: &Label) {
         if let Some(position) = self.importer.noted(region, &BTreeSet::new()) {
             let now = self.importer.registry.time().now();
@@ -195,14 +201,14 @@ impl Inner {
         }
     }
 
-    /// Whether this gateway comes first among the live ones that are connected with a region.
+    /// Returns `true` if this gateway ranks first among the live gateways connected to `region`.
     fn is_first(&self, region: &Label) -> bool {
         let gateways = self.importer.known.gateways(&self.mesh, region.as_str());
         gateways.first().is_some_and(|gateway| gateway.is_self)
     }
 }
 
-/// When there last was a way to each region.
+/// The time at which each region last had a route.
 #[derive(Default)]
 struct Reached(BTreeMap<String, Instant>);
 
@@ -217,7 +223,7 @@ impl Reached {
     }
 }
 
-/// What another region was told of the ways through this one.
+/// Advertises this region's routes to one neighbour.
 pub(super) struct Ways {
     to: Label,
     told: Option<(Instant, Vec<Path>)>,
@@ -228,12 +234,14 @@ impl Ways {
         Self { to: region, told: None }
     }
 
-    /// Tells them if they have changed: none that leads through the other region.
+    /// Appends a [`Frame::Paths`] if the routes have changed or a refresh is due. Paths through the
+    /// neighbour itself are left out.
     pub(super) fn tell(&mut self, inner: &Inner, frames: &mut Frames) -> io::Result<()> {
         let passes = |path: &Path| path.iter().any(|region| region == self.to.as_str());
         let routes = inner.importer.known.routes(&inner.mesh).into_values();
         let ways: Vec<Path> = routes.filter(|path| !passes(path)).take(PATHS_MAX).collect();
-        // Another gateway of this region may have said something else in between.
+        // Refresh periodically, because another local gateway may have advertised different paths
+        // since.
         let is_known = |(at, told): &(Instant, _)| *told == ways && at.elapsed() < TOLD_FOR;
         if !self.told.as_ref().is_some_and(is_known) {
             let rows = ways.iter().map(|path| path.iter().map(String::as_str).collect());

@@ -27,17 +27,18 @@ use crate::region::progress::INQUIRY_BYTES_MAX;
 use crate::region::routes::PATHS_MAX;
 use crate::watch::{Cursor, WatchBatch, WatchFilter};
 
-/// How long a connection may take to be sealed, and how many may be at it: one more ends the oldest, so that those who say nothing
-/// keep nobody out.
+/// The time limit for a handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
+/// The maximum number of concurrent handshakes. A further connection aborts the oldest, so that
+/// silent clients cannot lock out gateways.
 const HANDSHAKES_MAX: usize = 64;
-/// How often a side says that it is there.
 const ALIVE_EVERY: Duration = Duration::from_millis(500);
-/// Connections with one region: a few for each of its gateways.
+/// The maximum number of connections per remote region, which allows a few for each of its
+/// gateways.
 const SESSIONS_MAX: usize = 64;
-/// How long one address of a gateway may take to answer.
+/// The time limit for connecting to one resolved address.
 const ANSWERS: Duration = Duration::from_secs(1);
-/// Pauses between attempts to connect, which grow until a connection has lasted so long.
+/// The reconnect backoff is reset once a connection has lasted this long.
 const LASTS: Duration = Duration::from_secs(1);
 const DIAL_PAUSES: [Duration; 4] = [
     Duration::from_millis(100),
@@ -53,7 +54,7 @@ impl Inner {
     pub(super) async fn listen(self: Arc<Self>, listener: TcpListener) {
         let mut handshakes = JoinSet::<Option<(String, Sender, Receiver)>>::new();
         let mut links = JoinSet::new();
-        // The oldest first.
+        // Handshakes in progress, oldest first.
         let mut waiting = VecDeque::<AbortHandle>::new();
         loop {
             let (stream, from) = tokio::select! {
@@ -144,7 +145,7 @@ impl Inner {
         Err(last)
     }
 
-    /// Talks with a gateway of another region until one of them is gone.
+    /// Runs a session with a remote gateway until either side disconnects.
     async fn serve(
         self: Arc<Self>,
         region: &str,
@@ -165,13 +166,14 @@ impl Inner {
         let session = Session { region, connection, imports: false, task: talk.abort_handle() };
         self.sessions().insert(number, session);
         self.changed.notify_one();
-        // Also when whoever waits here is dropped.
+        // The guard also runs if this future is cancelled.
         let _ends = Ends { inner: &self, number };
         talk.await
             .map_err(|_| io::Error::other("this gateway reset the connection"))
             .and_then(identity)
     }
 
+    /// Reads and dispatches the frames of one connection.
     async fn talk(
         self: Arc<Self>,
         region: &Label,
@@ -198,7 +200,7 @@ impl Inner {
             let (inner, own) = (Arc::clone(&self), Arc::clone(connection));
             let has_room = tasks.len() < PROMISES_MAX;
             match postcard::from_bytes(&frame).map_err(io::Error::other)? {
-                // An older word came later.
+                // The subscription was overtaken by its own cancellation.
                 Frame::Want { .. } if connection.is_enough.load(Relaxed) => {}
                 Frame::Want { after, others } => {
                     if connection.is_exporting.swap(true, Relaxed) {
@@ -206,7 +208,8 @@ impl Inner {
                             "the remote gateway requested a second export",
                         ));
                     }
-                    // What can't be read is as good as none, and so is what a gateway noted that carried less.
+                    // A cursor that is malformed, or was saved for different namespaces, counts as
+                    // none.
                     let after = after.and_then(|text| self.carried.read_mark(text));
                     let mut resumed = self.resumed.lock().unwrap_or_else(PoisonError::into_inner);
                     resumed.entry(region.clone()).or_insert_with(|| after.is_some());
@@ -224,10 +227,12 @@ impl Inner {
                 }
                 Frame::Tell { .. } | Frame::Told { .. } if frame.len() > INQUIRY_BYTES_MAX => {}
                 Frame::Tell { number, carries, inquiry } if has_room => {
-                    // It has been passed over, if this gateway carries less, or imports no more.
+                    // The records may have been skipped if this gateway carries different
+                    // namespaces or has stopped importing.
                     let imports = own.from.get().is_some() && !own.is_spent.load(Relaxed);
                     let inquiry = (imports && carries == self.carried.print()).then_some(inquiry);
-                    // By itself: who waits for room on the link must go on reading.
+                    // Respond in a separate task, so that reading continues while the link is
+                    // congested.
                     tasks.spawn(inner.tell(own, number, inquiry));
                 }
                 Frame::Compare(question) if !connection.is_answering.swap(true, Relaxed) => {
@@ -250,7 +255,7 @@ impl Inner {
         }
     }
 
-    /// Says now and then that this side is there, and which ways there are through its region.
+    /// Periodically sends a heartbeat and advertises this region's routes.
     async fn show_alive(
         self: Arc<Self>,
         region: Label,
@@ -266,7 +271,7 @@ impl Inner {
         }
     }
 
-    /// Takes in what another region says.
+    /// Imports a frame, and adds it to the delay queue if there is one.
     async fn take_in(
         &self,
         connection: &Connection,
@@ -288,7 +293,7 @@ impl Inner {
         }
         if let Some(later) = later {
             later.add(bytes).await;
-            // What is said of everything is true once the sources have caught up.
+            // Checkpoints and freshness reports only hold once the local databases have caught up.
             if !matches!(frame, Frame::Records(_) | Frame::Clear(_)) {
                 self.importer.note_gaps(&connection.gaps, frame);
                 return Ok(());
@@ -319,7 +324,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes it in once more when the sources here have caught up with it.
+    /// Reapplies frames once the local databases have caught up with them.
     async fn take_later(self: Arc<Self>, connection: Arc<Connection>, mut due: Due) {
         while let Some((frame, is_over)) = due.next().await {
             let (Ok(frame), Some(from)) = (postcard::from_bytes(&frame), connection.from.get())
@@ -327,7 +332,7 @@ impl Inner {
                 continue;
             };
             let is_over = is_over || connection.is_spent.load(Relaxed);
-            // Who goes on from here says the rest anew.
+            // The next importer receives its own checkpoints and freshness reports.
             if is_over && !matches!(frame, Frame::Records(_) | Frame::Clear(_)) {
                 continue;
             }
@@ -338,7 +343,8 @@ impl Inner {
         }
     }
 
-    /// Sends what is published after a cursor, here and in some others, until the link or the mesh ends.
+    /// Exports the records of this region and of the `relayed` regions from a cursor onwards, until
+    /// the remote gateway unsubscribes or the link or mesh closes.
     async fn export(
         self: Arc<Self>,
         to: Label,
@@ -398,7 +404,7 @@ impl Inner {
     }
 }
 
-/// Takes a session out when it is over.
+/// Removes a session and aborts its task when dropped.
 struct Ends<'a> {
     inner: &'a Inner,
     number: u64,

@@ -114,22 +114,22 @@ pub struct GatewayBuilder {
 #[derive(Debug)]
 pub struct Gateway {
     inner: Arc<Inner>,
-    /// Where others connect.
+    /// The bound listening address.
     addr: Option<SocketAddr>,
     runtime: Handle,
     _tasks: JoinSet<()>,
 }
 
-/// A connection with a gateway of another region, and the task that serves it.
+/// A connection to a remote gateway, and the task that serves it.
 struct Session {
     region: Label,
     connection: Arc<Connection>,
-    /// It has asked for what that region publishes.
+    /// Whether this gateway imports over the connection.
     imports: bool,
     task: AbortHandle,
 }
 
-/// What the tasks of a gateway share.
+/// State shared by the tasks of a gateway.
 struct Inner {
     mesh: Mesh,
     region: Label,
@@ -143,13 +143,14 @@ struct Inner {
     figures: Figures,
     keys: BTreeMap<String, Key>,
     source_lag: Duration,
-    /// By region: where its neighbours were lately.
+    /// The recent checkpoints of each neighbouring region.
     positions: Mutex<BTreeMap<Label, Positions>>,
     last_awaited: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Session>>,
     last_session: AtomicU64,
+    /// Wakes the election task when a session starts or ends.
     changed: Notify,
-    /// By region that this gateway dials: why there is no connection.
+    /// The last connection error for each region that this gateway dials.
     troubles: Mutex<BTreeMap<String, String>>,
 }
 
@@ -321,9 +322,10 @@ impl Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        // Each has a task of its own.
+        // Sessions run as separate tasks, outside `_tasks`.
         self.inner.sessions().values().for_each(|session| session.task.abort());
-        // The others see a peer that is gone, and not one that goes on without its gateway.
+        // Other gateways notice when a peer leaves, but not when it keeps running without its
+        // gateway.
         let inner = Arc::clone(&self.inner);
         self.runtime
             .spawn(async move { inner.importer.known.forget(&inner.mesh.status().name).await });
@@ -331,7 +333,7 @@ impl Drop for Gateway {
 }
 
 impl Inner {
-    /// As any peer of the region has them.
+    /// Returns the same handle that [`Mesh::regions`] gives any peer of the region.
     fn regions(&self) -> Regions {
         Regions::new(&self.mesh, self.importer.known.clone())
     }
@@ -368,7 +370,7 @@ impl Inner {
         GatewayStatus { exported, imported, cleared, regions, unlike: self.unlike(&gateways) }
     }
 
-    /// Those of the gateways that carry other namespaces than this one.
+    /// Returns the names of the `gateways` that carry different namespaces than this one.
     fn unlike(&self, gateways: &[LiveGateway]) -> Vec<String> {
         let own = &self.carried.names;
         let unlike = gateways.iter().filter(|one| !one.is_self && one.links.carried != *own);

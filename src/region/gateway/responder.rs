@@ -24,18 +24,20 @@ use crate::region::progress::INQUIRY_BYTES_MAX;
 use crate::rpc::{Listener, Question};
 use crate::types::ConsistencyToken;
 
-/// The longest anybody waits for a token, which may be forged and never come true.
+/// The maximum time to wait for a token, which may be forged and never be reached.
 pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(60);
-/// Questions of this region's peers that wait at a time. Beyond it they are refused, and asked again.
+/// The maximum number of concurrent waiting requests from local peers. Further requests are
+/// refused, and the peers retry.
 const WAITING_MAX: usize = 4_096;
 
 fn answer(question: Question, answer: Option<impl Serialize>) {
-    // What can't be written is no answer.
+    // A response that cannot be encoded is sent empty, which counts as no result.
     question.answer(postcard::to_allocvec(&answer).unwrap_or_default());
 }
 
 impl Inner {
-    /// Another region's gateway has said how late it is there: it hears how old this peer's horizon is.
+    /// Responds to a heartbeat with the age of this peer's horizon, and the lag of each relayed
+    /// region.
     pub(super) async fn promise_freshness(
         &self,
         connection: &Connection,
@@ -50,7 +52,8 @@ impl Inner {
         if (is_restart || is_strict) && self.waits_to_be_found() {
             return Ok(());
         }
-        // While too much waits here, nothing is known: the next time is told soon.
+        // Skip this heartbeat if the age is unknown, for example under overload. The next one
+        // follows soon.
         let Ok(Some(age)) = age_here(&self.importer.registry).await else { return Ok(()) };
         let carries = self.carried.print();
         connection.promise(&Frame::Fresh { said, age: nanos(age), region: None, carries })?;
@@ -68,7 +71,7 @@ impl Inner {
         })
     }
 
-    /// It wants to know when it has all that a token of this region is about.
+    /// Responds to a token request once all records covered by the local `token` have been sent.
     pub(super) async fn promise_token(
         &self,
         connection: &Connection,
@@ -80,10 +83,11 @@ impl Inner {
         connection.promise(&Frame::Reached { number, carries: self.carried.print() })
     }
 
-    /// All that came before this is published here.
+    /// Updates the checkpoint history of `region`. All records before `frame` must have been
+    /// republished.
     pub(super) fn hear(&self, region: &Label, frame: &Frame<'_>) {
         match *frame {
-            // Everything is dropped: it goes on from here.
+            // A flush of all carried namespaces makes earlier checkpoints unnecessary.
             Frame::Clear(ref names)
                 if self.carried.all().iter().all(|name| names.contains(name)) =>
             {
@@ -97,7 +101,7 @@ impl Inner {
         }
     }
 
-    /// Answers peers of this region.
+    /// Serves requests from the peers of this region.
     pub(super) async fn answer(self: Arc<Self>, mut asked: Listener) {
         let mut waiting = JoinSet::new();
         loop {
@@ -142,7 +146,8 @@ impl Inner {
         }
     }
 
-    /// A token of this region for what one of another is about, once that is published here.
+    /// Waits until the records covered by a remote region's token have been republished, and
+    /// returns a local token that covers them.
     async fn arrival(&self, token: &ConsistencyToken) -> Option<ConsistencyToken> {
         let connection = {
             let sessions = self.sessions();
@@ -153,20 +158,22 @@ impl Inner {
         let number = self.last_awaited.fetch_add(1, Relaxed);
         let is_reached = connection.wait_for(number);
         let frames = Frames::one(&Frame::Reach { number, token: &token.to_string() }).ok()?;
-        // By itself: a message that is cut off would end the link.
+        // Send in a separate task, because cancelling a partly written message would break the
+        // link.
         tokio::spawn(async move { connection.send(&frames).await });
         is_reached.await.ok()?;
         self.importer.registry.token_requests().issue().await.ok()
     }
 
-    /// Waits until all of a token of this region is applied here.
+    /// Waits until this peer has applied all records covered by a local token.
     pub(super) async fn reach(&self, token: &ConsistencyToken) -> Option<()> {
         let registry = &self.importer.registry;
         let until = registry.time().now().as_nanos().saturating_add(nanos(PATIENCE_MAX));
         registry.token_requests().reach(token, BootTime::from_nanos(until)).await.ok()
     }
 
-    /// Drops what is carried, in this region alone, and has values compared: if this gateway imports from there.
+    /// Flushes the carried namespaces in this region only, and schedules anti-entropy. Returns
+    /// `None` if this gateway does not import from `region`.
     async fn resync(&self, region: &Label) -> Option<bool> {
         let brings = |session: &&super::Session| {
             let from = session.connection.from.get().filter(|_| session.imports);

@@ -1,4 +1,4 @@
-//! Progress requests, which follow a write from gateway to gateway.
+//! Status requests, which follow a write from gateway to gateway.
 //!
 //! A request is forwarded on every link that exports the writer's records, queued behind those
 //! records, and is answered in the target region. Each region receives the records by one route, so
@@ -22,16 +22,18 @@ use crate::region::progress::{Inquiry, NAMED_MAX, Progress, Stage, first};
 use crate::types::ConsistencyToken;
 use crate::view::{Member, MemberState};
 
-/// Members that come and go show at once anyway.
+/// The maximum age of the member list. Joins and departures appear in it immediately regardless.
 const MEMBERS_AGE: Duration = Duration::from_millis(100);
 /// How long a gateway without seeds waits for its peers to find it. Peers retry a seed every 15 s,
 /// plus up to 25% jitter.
 const FOUND_WITHIN: Duration = Duration::from_secs(20);
-/// Seed names are truncated to the length of a peer name, so that a response stays within its limit.
+/// Seed names are truncated to the length of a peer name, so that a response stays within its size
+/// limit.
 const SEED_CHARS_MAX: usize = 64;
 
 impl Inner {
-    /// Sends an inquiry after all that a token of this region is about, and returns its answer.
+    /// Forwards `query` behind the records covered by a local `token`, and returns the first
+    /// response.
     pub(super) async fn send_on(
         &self,
         token: &ConsistencyToken,
@@ -56,10 +58,10 @@ impl Inner {
         first(connections.into_iter().map(ask).collect()).await
     }
 
-    /// The connections by which the records that it is about may get to its region.
+    /// Returns the connections over which the queried records can reach the target region.
     fn ways_on(&self, inquiry: &Inquiry) -> Vec<Arc<Connection>> {
         let Inquiry { passed, region, .. } = inquiry;
-        // Regions that are connected take no detour.
+        // Directly connected regions never use an indirect route.
         let is_direct = passed.is_empty() && {
             let gateways = self.importer.known.gateways(&self.mesh, region);
             gateways.iter().any(|gateway| gateway.links.connected.contains(region))
@@ -74,7 +76,8 @@ impl Inner {
         sessions.values().filter(leads_on).map(|session| Arc::clone(&session.connection)).collect()
     }
 
-    /// Answers an inquiry of another region; all that came before it is taken in.
+    /// Responds to a remote gateway's status request. All frames that preceded it have been
+    /// imported.
     pub(super) async fn tell(
         self: Arc<Self>,
         connection: Arc<Connection>,
@@ -88,7 +91,8 @@ impl Inner {
         connection.send(&Frames::one(&Frame::Told { number, progress })?).await
     }
 
-    /// Returns whether this gateway is alone, and too young to conclude that it is the whole region.
+    /// Returns `true` if this gateway is alone, and started too recently to conclude that it is the
+    /// whole region.
     pub(super) fn may_be_undiscovered(&self) -> bool {
         self.began.elapsed() < FOUND_WITHIN
             && self.importer.registry.discovered.load().last_met_at.is_none()
@@ -109,7 +113,7 @@ impl Inner {
         {
             return Some(Progress::at(Stage::Exported));
         }
-        // While it waits in the queue, it could be lost with this gateway.
+        // Records that are still in the publish queue could be lost with this gateway.
         let token = self.importer.number_all().await.ok()?;
         if inquiry.region != self.region.as_str() {
             (1..=TARGETS_MAX).contains(&inquiry.passed.len()).then_some(())?;
