@@ -2,9 +2,9 @@
 //!
 //! Not part of the public API.
 
-use crate::types::ConsistencyToken;
-
 pub use weft_proto::hostile::{Decoder, Target, section_kinds};
+
+use crate::types::ConsistencyToken;
 
 /// A token that a client shows, and that it was perhaps not given.
 fn token(bytes: &[u8]) {

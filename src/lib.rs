@@ -107,15 +107,39 @@ mod types;
 mod view;
 mod watch;
 
+pub use weft_cache::{CacheStats, Entry, InvalidPattern, Removal, RemovalCause, Version};
+pub use weft_proto::time::Times;
+pub use weft_proto::wire::note::Priority;
+
 pub use crate::cache::{
     Answer, BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, GroupWrite, Load,
     Loaded, Reservation, Reservations, RestoreError, Restored, Scan, Stale, Transaction,
     TransactionError, Versioned, Write, WriteError, Written,
 };
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports the deprecated names")]
+pub use crate::compat::{
+    BootTime, Held, HeldBuilder, HeldError, HeldFigures, HeldMaps, HeldMeta, HeldState, HeldWrite,
+    Keep, Token,
+};
 pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache};
 pub use crate::mailbox::{AckEvent, AckEvents};
+pub use crate::mesh::{
+    AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HealthRules, HorizonPolicy,
+    HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal,
+    KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind, Metrics, Multicast,
+    MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics,
+    SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, SocketStatus, StartError, Status, StreamState,
+    StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
+};
 pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
 pub use crate::publish::{EntryOptions, Publishing};
+#[cfg(feature = "regions")]
+pub use crate::region::{
+    FederatedKey, Gateway, GatewayBuilder, GatewayError, GatewayStatus, InvalidFederatedKey,
+    InvalidStage, KnownRegion, Operation, OperationError, Progress, RegionHorizon, RegionStatus,
+    Regions, Stage, Wait,
+};
 pub use crate::replicated::{
     Pages, Past, RecordId, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedMaps,
     ReplicatedMeta, ReplicatedState, ReplicatedWrite, Snapshot, check_join,
@@ -129,30 +153,7 @@ pub use crate::types::{
     KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError, PublishError, Raw,
     Scope,
 };
-#[doc(hidden)]
-#[expect(deprecated, reason = "re-exports the deprecated names")]
-pub use compat::{
-    BootTime, Held, HeldBuilder, HeldError, HeldFigures, HeldMaps, HeldMeta, HeldState, HeldWrite,
-    Keep, Token,
-};
-pub use mesh::{
-    AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HealthRules, HorizonPolicy,
-    HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal,
-    KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind, Metrics, Multicast,
-    MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics,
-    SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, SocketStatus, StartError, Status, StreamState,
-    StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
-};
-#[cfg(feature = "regions")]
-pub use region::{
-    FederatedKey, Gateway, GatewayBuilder, GatewayError, GatewayStatus, InvalidFederatedKey,
-    InvalidStage, KnownRegion, Operation, OperationError, Progress, RegionHorizon, RegionStatus,
-    Regions, Stage, Wait,
-};
-pub use watch::{
+pub use crate::watch::{
     Applied, AppliedBatch, AppliedRun, BatchWatch, Cursor, FlushCause, Flushed, FlushedNamespace,
     InvalidCursor, InvalidTopic, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter,
 };
-pub use weft_cache::{CacheStats, Entry, InvalidPattern, Removal, RemovalCause, Version};
-pub use weft_proto::time::Times;
-pub use weft_proto::wire::note::Priority;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_cache::sync::{after_fork, before_fork, forked};
+use weft_cache::{Horizon, TimeSource};
 use weft_proto::event::NodeConfig;
 use weft_proto::horizon::{HorizonConfig, Policy};
 use weft_proto::id::{Boot, ClusterName, InvalidName, Label, PeerName};
@@ -23,7 +24,6 @@ use crate::run::seeds::InvalidSeed;
 use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
 use crate::types::{Scope, Scopes};
 use crate::view::HorizonPolicy;
-use weft_cache::{Horizon, TimeSource};
 
 /// The default UDP port for mesh traffic.
 pub const DEFAULT_PORT: u16 = 7946;

@@ -4,11 +4,15 @@ mod builder;
 mod keys;
 mod profile;
 mod readiness;
+#[cfg(test)]
+mod tests;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use weft_cache::BootTime;
+use weft_cache::sync::woken;
 pub use weft_proto::id::InvalidName;
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
 pub use weft_proto::key::{Key, KeyError, KeyId};
@@ -44,8 +48,6 @@ pub use crate::view::{
     StreamState, StreamStatus, Traffic,
 };
 use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
-use weft_cache::BootTime;
-use weft_cache::sync::woken;
 
 /// A handle to this process's membership in a mesh.
 ///
@@ -641,6 +643,3 @@ impl Mesh {
         LeaveReport { confirmed, writes_under_way, waited: begun.elapsed() }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,5 +1,7 @@
 //! The event loop: drives the peer, handles commands and publishes status snapshots.
 
+use std::cmp::Reverse;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,11 +18,11 @@ use super::io::Io;
 use super::keys::KeyChanges;
 use super::seeds::{Resolver, Seeds};
 use super::sockets::Sockets;
-use super::startup::{Settings, now};
 use super::watchers::Watchers;
-use super::{COMMANDS_MAX, Command, End, Shared};
+use super::{COMMANDS_MAX, Command, End, Settings, Shared, now};
 use crate::directory::Directory;
 use crate::log;
+use crate::net;
 use crate::peer::Peer;
 
 /// How often the view is published while things change and somebody looks.
@@ -37,6 +39,9 @@ const GOODBYE: Duration = Duration::from_millis(350);
 /// queue and for goodbyes. What has not left by then is lost.
 const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
+/// Members and seeds whose direction is looked up when the addresses have changed.
+const DIRECTIONS_MAX: usize = 16;
+
 /// What the loop owns.
 pub(crate) struct EventLoop {
     /// First, so that a panic is known before anything else is dropped.
@@ -47,8 +52,8 @@ pub(crate) struct EventLoop {
     shared: Arc<Shared>,
     commands: mpsc::Receiver<Command>,
     resolver: Resolver,
-    pub(super) seeds: watch::Receiver<Seeds>,
-    pub(super) interfaces: Interfaces,
+    seeds: watch::Receiver<Seeds>,
+    interfaces: Interfaces,
     pub(super) warnings: Vec<String>,
     /// What is said of another peer with our name, and since when.
     pub(super) namesake: Option<(String, Instant)>,
@@ -61,7 +66,7 @@ pub(crate) struct EventLoop {
     key_changes: KeyChanges,
     refreshes: Vec<oneshot::Sender<()>>,
     view_at: Instant,
-    pub(super) view_stale: bool,
+    view_stale: bool,
     /// When the caches' housekeeping is to be looked after.
     look_at: Instant,
 }
@@ -286,6 +291,42 @@ impl EventLoop {
         }
     }
 
+    fn take_interfaces(&mut self, moment: Now) {
+        if let Some(addresses) = self.interfaces.changed_addresses() {
+            self.use_addresses(moment, addresses);
+        }
+        if let Some(chosen) = self.interfaces.changed_multicast()
+            && let Some(port) = &mut self.io.sockets.multicast
+        {
+            // What is refused was logged, and the view tells of a group that no other host hears.
+            let _ = port.rejoin(chosen);
+            let on: Vec<_> = port.group().interfaces().iter().map(|one| &*one.name).collect();
+            let on = on.join(" ");
+            log::info!(%on, "network interfaces changed; rejoined the multicast group");
+            self.view_stale = true;
+        }
+    }
+
+    /// Hands the node the host's addresses: first the one from which most others are reached.
+    fn use_addresses(&mut self, moment: Now, mut addresses: Vec<SocketAddr>) {
+        let own = &self.peer.node.config().name;
+        let others = self.peer.node.members().filter(|(identity, _)| identity.name != *own);
+        let others = others.map(|(identity, _)| identity.addr.ip());
+        let seeds = self.seeds.borrow().addrs.clone().into_iter().map(|seed| seed.ip());
+        let facing: Vec<IpAddr> =
+            others.chain(seeds).take(DIRECTIONS_MAX).filter_map(net::facing).collect();
+        let has_others =
+            self.peer.node.members().count() > 1 || !self.seeds.borrow().addrs.is_empty();
+        if has_others && facing.is_empty() {
+            // The network is gone for a moment: what is left of it leads to nobody.
+            return;
+        }
+        let leading = |addr: &SocketAddr| facing.iter().filter(|ip| **ip == addr.ip()).count();
+        addresses.sort_by_key(|addr| Reverse(leading(addr)));
+        self.peer.node.set_addresses(moment, addresses);
+        self.view_stale = true;
+    }
+
     fn take_seeds(&mut self, moment: Now) {
         // The resolver lives as long as this does.
         if self.seeds.has_changed().unwrap_or(false) {
@@ -297,8 +338,8 @@ impl EventLoop {
         let seeds = self.seeds.borrow_and_update().clone();
         self.diagnostics.seeds(&seeds.addrs, self.peer.node.config().addr);
         let bound = self.io.sockets.port.local_addr();
-        let is_own = |seed: &std::net::SocketAddr| {
-            let is_local = || bound.ip().is_unspecified() && crate::net::is_here(seed.ip());
+        let is_own = |seed: &SocketAddr| {
+            let is_local = || bound.ip().is_unspecified() && net::is_here(seed.ip());
             *seed == bound || seed.port() == bound.port() && is_local()
         };
         let others = seeds.addrs.iter().copied().filter(|seed| !is_own(seed));
@@ -329,7 +370,7 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn publish_view(&mut self, moment: Now) {
+    fn publish_view(&mut self, moment: Now) {
         let bound = self.io.sockets.port.local_addr();
         let multicast = self.io.sockets.multicast.as_ref();
         self.diagnostics.look(&self.peer.node, moment, self.started_at, bound, multicast);

@@ -5,22 +5,16 @@
 //! protocol chooses which address to advertise. It also queries the group every two seconds while
 //! the peer is alone.
 
-use std::cmp::Reverse;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use weft_proto::time::Now;
 
-use super::event_loop::EventLoop;
-use crate::log;
 use crate::net::{self, Interface, MulticastPort};
 
 /// How often they are looked at: a tenth of a millisecond each time, and the mesh has taken nobody for
 /// dead by then who only moved.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Members and seeds whose direction is looked up when the addresses have changed.
-const DIRECTIONS_MAX: usize = 16;
 
 /// What was found last.
 pub(super) struct Interfaces {
@@ -55,6 +49,16 @@ impl Interfaces {
         });
         Self { addresses, multicast }
     }
+
+    /// Returns the host's addresses if they have changed since the last call.
+    pub(super) fn changed_addresses(&mut self) -> Option<Vec<SocketAddr>> {
+        news(&mut self.addresses)
+    }
+
+    /// Returns the interfaces to join the group on if they have changed since the last call.
+    pub(super) fn changed_multicast(&mut self) -> Option<Vec<Interface>> {
+        news(&mut self.multicast)
+    }
 }
 
 /// Looks again and again, until nobody reads what was found.
@@ -85,42 +89,4 @@ fn follow<T: PartialEq + Send + Sync + 'static>(
 fn news<T: Clone>(found: &mut Option<watch::Receiver<T>>) -> Option<T> {
     let found = found.as_mut()?;
     found.has_changed().unwrap_or(false).then(|| found.borrow_and_update().clone())
-}
-
-impl EventLoop {
-    pub(super) fn take_interfaces(&mut self, moment: Now) {
-        if let Some(addresses) = news(&mut self.interfaces.addresses) {
-            self.use_addresses(moment, addresses);
-        }
-        if let Some(chosen) = news(&mut self.interfaces.multicast)
-            && let Some(port) = &mut self.io.sockets.multicast
-        {
-            // What is refused was logged, and the view tells of a group that no other host hears.
-            let _ = port.rejoin(chosen);
-            let on: Vec<_> = port.group().interfaces().iter().map(|one| &*one.name).collect();
-            let on = on.join(" ");
-            log::info!(%on, "network interfaces changed; rejoined the multicast group");
-            self.view_stale = true;
-        }
-    }
-
-    /// Hands the node the host's addresses: first the one from which most others are reached.
-    fn use_addresses(&mut self, moment: Now, mut addresses: Vec<SocketAddr>) {
-        let own = &self.peer.node.config().name;
-        let others = self.peer.node.members().filter(|(identity, _)| identity.name != *own);
-        let others = others.map(|(identity, _)| identity.addr.ip());
-        let seeds = self.seeds.borrow().addrs.clone().into_iter().map(|seed| seed.ip());
-        let facing: Vec<IpAddr> =
-            others.chain(seeds).take(DIRECTIONS_MAX).filter_map(net::facing).collect();
-        let has_others =
-            self.peer.node.members().count() > 1 || !self.seeds.borrow().addrs.is_empty();
-        if has_others && facing.is_empty() {
-            // The network is gone for a moment: what is left of it leads to nobody.
-            return;
-        }
-        let leading = |addr: &SocketAddr| facing.iter().filter(|ip| **ip == addr.ip()).count();
-        addresses.sort_by_key(|addr| Reverse(leading(addr)));
-        self.peer.node.set_addresses(moment, addresses);
-        self.view_stale = true;
-    }
 }

@@ -7,8 +7,8 @@ use weft_proto::member::MemberEvent;
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::Now;
 
+use super::now;
 use super::sockets::Sockets;
-use super::startup::now;
 use super::watchers::Watchers;
 use crate::directory::Directory;
 use crate::peer::{Driver, Event};

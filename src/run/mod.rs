@@ -9,30 +9,37 @@
 //! read atomically swapped snapshots.
 
 mod diagnostics;
+mod error;
 mod event_loop;
-mod horizon;
 mod interfaces;
 mod io;
 mod keys;
-mod replicated_fact;
+mod metadata;
 pub(crate) mod seeds;
+mod settings;
 mod sockets;
-mod start;
 mod startup;
 mod view;
 mod watchers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
+use weft_cache::BootTime;
+use weft_cache::sync::woken;
 use weft_proto::id::PeerName;
 use weft_proto::key::{Key, KeyId};
 use weft_proto::node::KeyRefusal;
+use weft_proto::time::{Instant, Now, Wall};
 
+pub use self::error::StartError;
+pub use self::settings::Multicast;
+pub(crate) use self::settings::Settings;
 use crate::log;
 use crate::net::Waker;
 use crate::publish::PublishQueue;
@@ -40,11 +47,6 @@ use crate::registry::Registry;
 use crate::replicated::Spaces;
 use crate::view::View;
 use crate::watch::Channel;
-use weft_cache::sync::woken;
-
-pub(crate) use self::start::random_bytes;
-pub use self::start::{Multicast, StartError};
-pub(crate) use self::startup::Settings;
 
 /// Commands waiting for the loop, which takes so many in one turn. Callers wait while there is no room.
 const COMMANDS_MAX: usize = 64;
@@ -268,13 +270,30 @@ impl Running {
     }
 }
 
+/// Both clocks, as the core wants them.
+fn now() -> Now {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Now {
+        // The clock that readers compare with: it counts suspend, so no age told to others is short.
+        at: Instant::from_nanos(BootTime::now().as_nanos()),
+        wall: Wall::from_micros(u64::try_from(wall.as_micros()).unwrap_or(u64::MAX)),
+    }
+}
+
+/// Bytes from the system's generator.
+pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], StartError> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| StartError::Random(error.into()))?;
+    Ok(bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use weft_cache::Horizon;
 
     use super::*;
     use crate::watch::BatchWatch;
-    use weft_cache::Horizon;
 
     fn shared() -> Arc<Shared> {
         let registry = Arc::new(Registry::new(Horizon::unproven()));

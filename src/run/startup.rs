@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use tokio::runtime::Handle;
@@ -11,15 +10,13 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use weft_proto::event::{NodeConfig, Reach};
 use weft_proto::id::Boot;
 use weft_proto::node::Node;
-use weft_proto::time::{Instant, Now, Wall};
 use weft_proto::wire::seal::Suite;
 
 use super::event_loop::EventLoop;
 use super::interfaces::Interfaces;
-use super::seeds::{Resolver, SeedSpec};
+use super::seeds::Resolver;
 use super::sockets::Sockets;
-use super::start::{Multicast, StartError, random_bytes};
-use super::{Command, Shared};
+use super::{Command, Settings, Shared, StartError, now, random_bytes};
 use crate::directory::{Directory, DirectoryConfig};
 use crate::log;
 use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Waker};
@@ -27,33 +24,6 @@ use crate::publish::PublishQueue;
 use crate::replicated::Spaces;
 use crate::view::View;
 use crate::watch::Channel;
-use weft_cache::BootTime;
-
-/// Everything a loop needs to know, checked.
-#[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    /// The node's own, but for what only the start finds out: see `EventLoop::open`.
-    pub(crate) node: NodeConfig,
-    pub(crate) bind: SocketAddr,
-    pub(crate) advertise: Option<SocketAddr>,
-    pub(crate) seeds: Vec<SeedSpec>,
-    pub(crate) multicast: Option<Multicast>,
-    pub(crate) queue_capacity: usize,
-    pub(crate) watch_batches: usize,
-    pub(crate) socket_buffer: usize,
-    pub(crate) portable: bool,
-    pub(crate) facts: Vec<(String, String)>,
-}
-
-/// Both clocks, as the core wants them.
-pub(super) fn now() -> Now {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Now {
-        // The clock that readers compare with: it counts suspend, so no age told to others is short.
-        at: Instant::from_nanos(BootTime::now().as_nanos()),
-        wall: Wall::from_micros(u64::try_from(wall.as_micros()).unwrap_or(u64::MAX)),
-    }
-}
 
 /// The loop's thread.
 pub(super) fn thread_main(

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use weft_proto::error::DropReason;
 use weft_proto::event::{FlushReason, Queue};
+use weft_proto::horizon::Policy;
 use weft_proto::id::PeerId;
 use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
 use weft_proto::member::{Identity, MemberState as State};
@@ -15,8 +16,8 @@ use weft_proto::time::Now;
 use super::event_loop::EventLoop;
 use crate::net::{Counters, monotonic_nanos};
 use crate::view::{
-    Flushes, Member, MemberState, Metrics, MulticastStatus, SocketStatus, Status, StreamState,
-    StreamStatus, Traffic, View,
+    Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, Metrics, MulticastStatus,
+    SocketStatus, Status, StreamState, StreamStatus, Traffic, View,
 };
 
 /// Streams listed in a view, by size of their head; a mesh of many restarts has more.
@@ -229,6 +230,20 @@ impl EventLoop {
                 "packets of {PACKET_BYTES_LEAST} bytes from {name} do not arrive, although smaller \
                  ones do, so its records can arrive only through other peers; check the path MTU"
             ),
+        }
+    }
+
+    /// How it stands; the age is measured by whoever asks.
+    fn horizon_status(&self) -> HorizonStatus {
+        let view = self.peer.node.horizon_view();
+        HorizonStatus {
+            age: None,
+            policy: match view.policy {
+                Policy::Available => HorizonPolicy::Available,
+                Policy::Strict => HorizonPolicy::Strict,
+            },
+            among_reachable: view.excluded > 0,
+            held_back_by: view.held_by.map(|origin| self.name_of(origin.peer)),
         }
     }
 

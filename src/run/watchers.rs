@@ -11,7 +11,7 @@ use weft_proto::node::Node;
 use weft_proto::shards::{SHARDS, Touched};
 use weft_proto::time::Now;
 
-use super::startup::now;
+use super::now;
 use crate::log;
 use crate::net::monotonic_nanos;
 use crate::watch::{Channel, FlushCause, FlushedNamespace, Flushes, Unpacker, WatchBatch, read};

@@ -1,4 +1,4 @@
-//! Multicast settings and startup errors.
+//! Errors from starting a peer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,20 +9,6 @@ use weft_proto::key::KeyError;
 use super::seeds::InvalidSeed;
 use crate::directory::InvalidFact;
 use crate::net::{AdvertiseError, BindError, MulticastError};
-
-/// Settings for peer discovery and record delivery by IP multicast.
-///
-/// See [`MeshBuilder::multicast`](crate::MeshBuilder::multicast).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Multicast {
-    /// The group's address and port, such as `239.255.87.70:7947`. The port must differ from the
-    /// one that the peer binds.
-    pub group: SocketAddr,
-    /// The interfaces on which to join the group, by name or IP address. If empty, all
-    /// multicast-capable interfaces are used, including those that appear later; a peer bound to a
-    /// loopback address uses only loopback.
-    pub interfaces: Vec<String>,
-}
 
 /// An error from [`MeshBuilder::start`](crate::MeshBuilder::start). No peer is left running.
 #[derive(Debug, thiserror::Error)]
@@ -79,11 +65,4 @@ pub enum StartError {
     /// A background thread could not be started.
     #[error("cannot start the mesh's thread: {0}")]
     Thread(io::Error),
-}
-
-/// Bytes from the system's generator.
-pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], StartError> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).map_err(|error| StartError::Random(error.into()))?;
-    Ok(bytes)
 }
