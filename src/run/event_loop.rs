@@ -24,6 +24,7 @@ use crate::directory::Directory;
 use crate::log;
 use crate::net;
 use crate::peer::Peer;
+use crate::view::Metrics;
 
 /// How often the view is published while things change and somebody looks.
 const VIEW_EVERY: Duration = Duration::from_millis(50);
@@ -381,6 +382,33 @@ impl EventLoop {
         self.shared.view_changed.notify_waiters();
         self.view_at = moment.at;
         self.view_stale = false;
+    }
+
+    /// Collects the metrics of the node and the event loop. `Mesh::metrics` adds the others.
+    pub(super) fn metrics(&self) -> Metrics {
+        let node = &self.peer.node;
+        let (outstanding, window, lagging) = node.flow();
+        let (log, log_max) = node.log_bytes();
+        let mut metrics = Metrics {
+            running: true,
+            repairs_open: node.open_repairs() as u64,
+            members_live: node.live_members() as u64 + 1,
+            window_bytes: window,
+            outstanding_bytes: outstanding,
+            receivers_lagging: lagging as u64,
+            log_bytes: log as u64,
+            log_bytes_max: log_max as u64,
+            log_summary_bytes: node.summary_bytes() as u64,
+            records_missing: node.streams().map(|stream| stream.missing).sum(),
+            queue_records: self.shared.queue.len() as u64,
+            queue_records_max: self.shared.queue.capacity() as u64,
+            publish_wait_times: self.shared.queue.wait_times(),
+            directory_drops: self.io.directory.stats().drops(),
+            ..Metrics::from_node_stats(&node.stats())
+        };
+        self.io.sockets.fill_metrics(&mut metrics);
+        self.io.watchers.fill_metrics(&mut metrics);
+        metrics
     }
 
     /// When something is due by itself.

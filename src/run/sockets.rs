@@ -6,7 +6,8 @@ use std::time::Duration;
 use weft_proto::event::Via;
 use weft_proto::node::Destination;
 
-use crate::net::{MulticastPort, RecvArena, SEND_PATIENCE, SendReport, UdpPort, Waker};
+use crate::net::{Counters, MulticastPort, RecvArena, SEND_PATIENCE, SendReport, UdpPort, Waker};
+use crate::view::{Metrics, Traffic};
 
 /// Bytes in one run: below what segmentation offload takes in one call.
 const RUN_BYTES_MAX: usize = 60_000;
@@ -59,7 +60,7 @@ pub(super) struct Sockets {
     ready: [bool; 2],
     run: Run,
     /// Packets the system did not take in time; the mesh repairs what was in them.
-    pub(super) unsent: u64,
+    unsent: u64,
     /// Where packets of which size were too large for the interface.
     too_large: Vec<(SocketAddr, usize)>,
 }
@@ -142,5 +143,21 @@ impl Sockets {
     /// Where packets of which size were too large for the interface, since this was last asked.
     pub(super) fn take_too_large(&mut self) -> Vec<(SocketAddr, usize)> {
         std::mem::take(&mut self.too_large)
+    }
+
+    /// Sets the socket metrics.
+    pub(super) fn fill_metrics(&self, metrics: &mut Metrics) {
+        let multicast = self.multicast.as_ref();
+        let ports = [Some(self.port.counters()), multicast.map(MulticastPort::counters)];
+        let sum = |field: fn(&Counters) -> u64| ports.iter().flatten().map(field).sum();
+        metrics.packets = Traffic { received: sum(|c| c.packets_in), sent: sum(|c| c.packets_out) };
+        metrics.packet_bytes =
+            Traffic { received: sum(|c| c.wire_bytes_in), sent: sum(|c| c.wire_bytes_out) };
+        metrics.socket_calls =
+            Traffic { received: sum(|c| c.calls_in), sent: sum(|c| c.calls_out) };
+        metrics.send_errors = sum(|c| c.errors.total());
+        metrics.packets_unsent = self.unsent;
+        metrics.kernel_drops = self.port.kernel_drops();
+        metrics.multicast = multicast.is_some_and(|port| !port.group().interfaces().is_empty());
     }
 }

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_proto::error::DropReason;
-use weft_proto::event::{FlushReason, Queue};
 use weft_proto::horizon::Policy;
 use weft_proto::id::PeerId;
 use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
@@ -14,10 +12,10 @@ use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
 
 use super::event_loop::EventLoop;
-use crate::net::{Counters, monotonic_nanos};
+use crate::net::monotonic_nanos;
 use crate::view::{
-    Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, Metrics, MulticastStatus,
-    SocketStatus, Status, StreamState, StreamStatus, Traffic, View,
+    Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, MulticastStatus, SocketStatus,
+    Status, StreamState, StreamStatus, View,
 };
 
 /// Streams listed in a view, by size of their head; a mesh of many restarts has more.
@@ -251,80 +249,5 @@ impl EventLoop {
         // In the order of `FlushReason::LABELS`.
         let [joined, gone_shards, gone_namespaces, gone, away] = self.peer.node.stats().flushes;
         Flushes { joined, gone_shards, gone_namespaces, gone, away }
-    }
-
-    fn metrics(&self) -> Metrics {
-        let stats = self.peer.node.stats();
-        let ports = [
-            Some(self.io.sockets.port.counters()),
-            self.io.sockets.multicast.as_ref().map(|m| m.counters()),
-        ];
-        let sum = |field: fn(&Counters) -> u64| ports.iter().flatten().map(field).sum();
-        let (outstanding, window, lagging) = self.peer.node.flow();
-        let (log, log_max) = self.peer.node.log_bytes();
-        let directory = self.io.directory.stats();
-        let multicast = self.io.sockets.multicast.as_ref();
-        let is_joined = multicast.is_some_and(|port| !port.group().interfaces().is_empty());
-        Metrics {
-            running: true,
-            records_issued: stats.records_issued,
-            records_applied: stats.records_applied,
-            batches_issued: stats.batches_issued,
-            batches_applied: stats.batches_applied,
-            batches_duplicate: stats.batches_duplicate,
-            batches_relayed: stats.batches_relayed,
-            batches_repaired: stats.batches_repaired,
-            batch_bytes_raw: stats.bytes_raw,
-            batch_bytes_wire: stats.bytes_wire,
-            pulls_sent: stats.pulls_sent,
-            pulls_answered: stats.pulls_answered,
-            repairs_open: self.peer.node.open_repairs() as u64,
-            flushes: FlushReason::LABELS.into_iter().zip(stats.flushes).collect(),
-            streams_forgotten: stats.streams_forgotten,
-            stamps_ahead: stats.stamps_ahead,
-            drops: DropReason::ALL.iter().map(|r| (r.label(), stats.drops[*r as usize])).collect(),
-            unsaid: Queue::LABELS.into_iter().zip(stats.unsaid).collect(),
-            packets: Traffic { received: sum(|c| c.packets_in), sent: sum(|c| c.packets_out) },
-            packet_bytes: Traffic {
-                received: sum(|c| c.wire_bytes_in),
-                sent: sum(|c| c.wire_bytes_out),
-            },
-            socket_calls: Traffic { received: sum(|c| c.calls_in), sent: sum(|c| c.calls_out) },
-            send_errors: sum(|c| c.errors.total()),
-            packets_unsent: self.io.sockets.unsent,
-            kernel_drops: self.io.sockets.port.kernel_drops(),
-            members_live: self.peer.node.live_members() as u64 + 1,
-            // These are measured by whoever asks.
-            caches: Vec::new(),
-            figures: Vec::new(),
-            publish_wait_times: self.shared().queue.wait_times(),
-            repair_times: stats.repair_times,
-            held: Vec::new(),
-            housekeeping_late: Duration::ZERO,
-            drop_panics: 0,
-            log_events_lost: Vec::new(),
-            acks: Vec::new(),
-            acks_waiting: 0,
-            operations: Vec::new(),
-            operations_pending: 0,
-            operations_waited: Duration::ZERO,
-            horizon_lag: None,
-            horizon_among_reachable: false,
-            multicast: is_joined,
-            window_bytes: window,
-            outstanding_bytes: outstanding,
-            receivers_lagging: lagging as u64,
-            log_bytes: log as u64,
-            log_bytes_max: log_max as u64,
-            log_summary_bytes: self.peer.node.summary_bytes() as u64,
-            queue_records: self.shared().queue.len() as u64,
-            queue_records_max: self.shared().queue.capacity() as u64,
-            records_missing: self.peer.node.streams().map(|s| s.missing).sum(),
-            directory_drops: directory.drops(),
-            watchers: self.shared().watchers.watchers() as u64,
-            watch_pages: self.io.watchers.pages,
-            watch_records_missing: self.io.watchers.missing,
-            ..Metrics::default()
-        }
     }
 }

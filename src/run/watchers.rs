@@ -14,6 +14,7 @@ use weft_proto::time::Now;
 use super::now;
 use crate::log;
 use crate::net::monotonic_nanos;
+use crate::view::Metrics;
 use crate::watch::{Channel, FlushCause, FlushedNamespace, Flushes, Unpacker, WatchBatch, read};
 
 /// Questions answered in one turn: a millisecond or two at most. The others wait for the next one.
@@ -25,9 +26,9 @@ pub(super) struct Watchers {
     unpacker: Unpacker,
     flushes: Flushes,
     /// Pages read from the log.
-    pub(super) pages: u64,
+    pages: u64,
     /// Records that were asked for, and that the log did not have.
-    pub(super) missing: u64,
+    missing: u64,
 }
 
 impl Watchers {
@@ -113,6 +114,13 @@ impl Watchers {
             self.channel.answer(answer, page);
         }
         count == ANSWERS_PER_TURN
+    }
+
+    /// Sets the watcher metrics.
+    pub(super) fn fill_metrics(&self, metrics: &mut Metrics) {
+        metrics.watchers = self.channel.watchers() as u64;
+        metrics.watch_pages = self.pages;
+        metrics.watch_records_missing = self.missing;
     }
 }
 

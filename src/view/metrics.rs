@@ -5,6 +5,8 @@
 use std::time::Duration;
 
 use weft_cache::CacheStats;
+use weft_proto::error::DropReason;
+use weft_proto::event::{FlushReason, NodeStats, Queue};
 use weft_proto::time::Times;
 
 /// The type of a metric, as in Prometheus.
@@ -53,10 +55,20 @@ pub struct Traffic {
 /// Counts that a label tells apart: its values, and how often each.
 type Labelled = Vec<(&'static str, u64)>;
 
-/// A row is the help text, which documents the field too; the field and its type; kind and name of the
-/// metric, and the label of one that has several samples.
+/// Defines [`Metrics`] from a table with one row per metric:
+///
+/// ```text
+/// /// Help text, which is also the field's documentation.
+/// field: Type, Kind "exported_name" [by "label"] [from node_stats_field];
+/// ```
+///
+/// `by` names the label of a metric with several samples. `from` names the [`NodeStats`] field that
+/// supplies the value. Without `from`, the component that measures the value sets the field.
 macro_rules! metrics {
-    ($($(#[doc = $help:literal])+ $field:ident: $type:ty, $kind:ident $name:literal $(by $label:literal)?;)+) => {
+    ($(
+        $(#[doc = $help:literal])+
+        $field:ident: $type:ty, $kind:ident $name:literal $(by $label:literal)? $(from $stat:ident)?;
+    )+) => {
         /// A snapshot of a peer's metrics, returned by [`Mesh::metrics`](crate::Mesh::metrics).
         ///
         /// Counters start at zero when the peer starts and never decrease. Sizes are in bytes. Use
@@ -131,41 +143,46 @@ macro_rules! metrics {
                 families.extend(self.deprecated_families(&families));
                 families
             }
+
+            /// Returns the metrics of the rows that have `from`, with defaults for all others.
+            fn from_table(stats: &NodeStats) -> Self {
+                Self { $($($field: stats.$stat,)?)+ ..Self::default() }
+            }
         }
     };
 }
 
 metrics! {
     /// Records published by this peer that were assigned a sequence number.
-    records_issued: u64, Counter "weft_records_issued_total";
+    records_issued: u64, Counter "weft_records_issued_total" from records_issued;
     /// Records from other peers applied by this peer.
-    records_applied: u64, Counter "weft_records_applied_total";
+    records_applied: u64, Counter "weft_records_applied_total" from records_applied;
     /// Batches of records published by this peer.
-    batches_issued: u64, Counter "weft_batches_issued_total";
+    batches_issued: u64, Counter "weft_batches_issued_total" from batches_issued;
     /// Batches from other peers applied by this peer.
-    batches_applied: u64, Counter "weft_batches_applied_total";
+    batches_applied: u64, Counter "weft_batches_applied_total" from batches_applied;
     /// Batches received again after they had been applied.
-    batches_duplicate: u64, Counter "weft_batches_duplicate_total";
+    batches_duplicate: u64, Counter "weft_batches_duplicate_total" from batches_duplicate;
     /// Batches forwarded on behalf of other peers.
-    batches_relayed: u64, Counter "weft_batches_relayed_total";
+    batches_relayed: u64, Counter "weft_batches_relayed_total" from batches_relayed;
     /// Batches retransmitted in response to repair requests.
-    batches_repaired: u64, Counter "weft_batches_repaired_total";
+    batches_repaired: u64, Counter "weft_batches_repaired_total" from batches_repaired;
     /// Bytes of batches published by this peer, before compression.
-    batch_bytes_raw: u64, Counter "weft_batch_raw_bytes_total";
+    batch_bytes_raw: u64, Counter "weft_batch_raw_bytes_total" from bytes_raw;
     /// Bytes of batches published by this peer, after compression.
-    batch_bytes_wire: u64, Counter "weft_batch_wire_bytes_total";
+    batch_bytes_wire: u64, Counter "weft_batch_wire_bytes_total" from bytes_wire;
     /// Repair requests sent for missing records.
-    pulls_sent: u64, Counter "weft_pulls_sent_total";
+    pulls_sent: u64, Counter "weft_pulls_sent_total" from pulls_sent;
     /// Repair requests from other peers that this peer answered.
-    pulls_answered: u64, Counter "weft_pulls_answered_total";
+    pulls_answered: u64, Counter "weft_pulls_answered_total" from pulls_answered;
     /// Streams with records that are known to exist but have not been applied yet.
     repairs_open: u64, Gauge "weft_repairs_open";
     /// Full or partial cache flushes caused by records that could not be recovered.
     flushes: Labelled, Counter "weft_flushes_total" by "reason";
     /// Streams of departed peers discarded after every member had applied them completely.
-    streams_forgotten: u64, Counter "weft_streams_forgotten_total";
+    streams_forgotten: u64, Counter "weft_streams_forgotten_total" from streams_forgotten;
     /// Received timestamps that were too far in the future to advance this peer's logical clock.
-    stamps_ahead: u64, Counter "weft_stamps_ahead_total";
+    stamps_ahead: u64, Counter "weft_stamps_ahead_total" from stamps_ahead;
     /// Received packets or packet sections that were discarded.
     drops: Labelled, Counter "weft_packets_dropped_total" by "reason";
     /// Outgoing packet sections and relayed batches dropped at a full queue, to be resent or
@@ -267,6 +284,18 @@ pub struct ReplicatedMetrics {
 }
 
 impl Metrics {
+    /// Returns the metrics that the protocol counts, with defaults for all others.
+    pub(crate) fn from_node_stats(stats: &NodeStats) -> Self {
+        let drops = |reason: &DropReason| (reason.label(), stats.drops[*reason as usize]);
+        Self {
+            flushes: FlushReason::LABELS.into_iter().zip(stats.flushes).collect(),
+            drops: DropReason::ALL.iter().map(drops).collect(),
+            unsaid: Queue::LABELS.into_iter().zip(stats.unsaid).collect(),
+            repair_times: stats.repair_times,
+            ..Self::from_table(stats)
+        }
+    }
+
     fn held_families(&self) -> Vec<Family> {
         if self.held.is_empty() {
             return Vec::new();
