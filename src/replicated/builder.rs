@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 use weft_cache::sync::woken;
 use weft_proto::id::{Boot, Origin, PeerId};
 
+use super::causal_context::Noted;
 use super::crdt::Own;
 use super::error::ReplicatedError;
 use super::handle::{Inner, Replicated};
@@ -17,7 +18,7 @@ use super::map::Map;
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
 use super::namespace::{Space, Spaces, Standing};
-use super::snapshot::{Noted, restore};
+use super::snapshot::restore;
 use super::write::Place;
 use crate::cache::{CacheBuilder, Reopened, ReplicaConfig};
 use crate::publish::Publisher;

@@ -3,8 +3,7 @@
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::causal_context::Dot;
-use super::crdt::WRITER_BYTES;
-use super::entry::{ENTRY_BYTES, Entry};
+use super::entry::{ENTRY_BYTES, Entry, WRITER_BYTES};
 use super::namespace::Space;
 
 /// Expired values that are removed at a time while making room.

@@ -27,6 +27,13 @@ pub(super) struct Dot {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen(BTreeMap<Origin, RangeSet>);
 
+/// A replica's causal context, and the greatest version that it knows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Noted {
+    pub(super) seen: Seen,
+    pub(super) greatest: u64,
+}
+
 impl Seen {
     pub(super) fn contains(&self, dot: Dot) -> bool {
         self.0.get(&dot.origin).is_some_and(|numbers| numbers.contains(dot.seq))

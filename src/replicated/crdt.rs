@@ -12,7 +12,7 @@ use weft_proto::rng::mix;
 use weft_proto::wire::value::{RecordRange, ValueChange};
 
 use super::causal_context::{Dot, Seen};
-use super::entry::{Content, Entry, Stamp};
+use super::entry::{Content, Entry, Stamp, is_same_value};
 use super::expiry;
 use super::map::Map;
 
@@ -20,8 +20,6 @@ use super::map::Map;
 const FIELD_BITS: u32 = 20;
 /// How long a record may be under way within a mesh and still not change when a value ends.
 pub(super) const UNDER_WAY: Duration = Duration::from_secs(2);
-/// Of a share's name, what follows the field: its writer.
-pub(super) const WRITER_BYTES: usize = size_of::<u64>();
 
 /// The hash under which a field of a key is held.
 pub(super) fn hash_of(hasher: &KeyHasher, key: u64, field: &[u8]) -> u64 {
@@ -33,23 +31,6 @@ pub(super) fn hash_of(hasher: &KeyHasher, key: u64, field: &[u8]) -> u64 {
 pub(super) const fn hashes_of(key: u64) -> (u64, u64) {
     let of_field = (1 << FIELD_BITS) - 1;
     (key & !of_field, key | of_field)
-}
-
-/// The field of a share.
-pub(super) fn field_of(entry: &Entry) -> &[u8] {
-    let name = entry.content().share;
-    &name[..name.len().saturating_sub(WRITER_BYTES)]
-}
-
-/// Returns whether two entries belong to one value: the same key and, in a map, the same field.
-pub(super) fn is_same_value(one: &Entry, other: &Entry) -> bool {
-    one.key() == other.key() && field_of(one) == field_of(other)
-}
-
-/// Who has written a share.
-#[cfg(feature = "regions")]
-pub(super) fn writer_of(entry: &Entry) -> Option<u64> {
-    entry.content().share.last_chunk().map(|writer| u64::from_be_bytes(*writer))
 }
 
 /// The shares that one writer goes on with: its own, and those of the lives before it that are complete here.

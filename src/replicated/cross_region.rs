@@ -19,14 +19,12 @@ use weft_proto::wire::value::{RecordRange, RecordRanges, Tags, ValueChange, Valu
 
 use super::anti_entropy::round::Round;
 use super::anti_entropy::serve;
-use super::causal_context::{Dot, Seen};
+use super::causal_context::{Dot, Noted, Seen};
 use super::crdt;
-use super::crdt::writer_of;
-use super::entry::{Entry, Stamp};
-use super::map::NEVER;
+use super::entry::{Entry, Stamp, field_of, writer_of};
+use super::expiry::NEVER;
 use super::message::{Says, lives_ms};
 use super::namespace::{Space, Spaces, Standing};
-use super::snapshot::Noted;
 use super::write::Place;
 use crate::publish::Publisher;
 
@@ -68,8 +66,7 @@ pub(crate) fn with_remaining_ttl(
     let Some(opened) = spaces.opened(namespace) else { return Some(text) };
     let name = field.unwrap_or_default();
     let bucket = opened.space.map.bucket(crdt::hash_of(hasher, hasher.hash(record.key).0, name));
-    let mut parts =
-        bucket.iter().filter(|one| one.key() == record.key && crdt::field_of(one) == name);
+    let mut parts = bucket.iter().filter(|one| one.key() == record.key && field_of(one) == name);
     let now = spaces.registry().time().now().as_nanos();
     match parts.clone().find(|one| !one.is_gone && one.ends > now) {
         Some(live) if live.ends == NEVER => return Some(text),
@@ -276,7 +273,7 @@ impl Comparing {
                 let replaced = RecordRanges::bytes(&[(origin, seq, seq)]);
                 let replaced = RecordRanges::read(&replaced).unwrap_or_default();
                 // Naming the field spares the replicas a scan of all fields of the key.
-                let change = ValueChange::Remove { field: Some(crdt::field_of(gone)), replaced };
+                let change = ValueChange::Remove { field: Some(field_of(gone)), replaced };
                 lacking
                     .extend(ValueRecord { version: 1, key: gone.key(), of: None, change }.text());
             }
@@ -335,7 +332,7 @@ fn text_of(entry: &Entry, now: u64) -> Option<Vec<u8>> {
     let change = if content.share.is_empty() {
         ValueChange::Set { lives_ms, tags, value }
     } else {
-        let (field, writer) = (crdt::field_of(entry), writer_of(entry)?);
+        let (field, writer) = (field_of(entry), writer_of(entry)?);
         let (keeps_time, replaced) = (false, RecordRanges::default());
         ValueChange::Share { lives_ms, tags, keeps_time, writer, field, value, replaced }
     };

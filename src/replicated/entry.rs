@@ -12,6 +12,8 @@ use super::causal_context::Dot;
 
 /// The memory of an entry in addition to its key and value, as `weft-bench held` measures it.
 pub(super) const ENTRY_BYTES: usize = 120;
+/// Of a share's name, what follows the field: its writer.
+pub(super) const WRITER_BYTES: usize = size_of::<u64>();
 
 /// Orders the writes to a key. The greatest stamp wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,6 +144,23 @@ impl Entry {
     pub(super) fn size(&self) -> usize {
         ENTRY_BYTES + self.len()
     }
+}
+
+/// The field of a share.
+pub(super) fn field_of(entry: &Entry) -> &[u8] {
+    let name = entry.content().share;
+    &name[..name.len().saturating_sub(WRITER_BYTES)]
+}
+
+/// Returns whether two entries belong to one value: the same key and, in a map, the same field.
+pub(super) fn is_same_value(one: &Entry, other: &Entry) -> bool {
+    one.key() == other.key() && field_of(one) == field_of(other)
+}
+
+/// Who has written a share.
+#[cfg(feature = "regions")]
+pub(super) fn writer_of(entry: &Entry) -> Option<u64> {
+    entry.content().share.last_chunk().map(|writer| u64::from_be_bytes(*writer))
 }
 
 /// The tags that any of these has.

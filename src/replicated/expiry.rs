@@ -9,16 +9,28 @@ use std::time::Duration;
 
 use weft_proto::wire::value::VERSION_MAX;
 
-use super::crdt::is_same_value;
-use super::entry::Entry;
-use super::map::{GONE_KEPT, NEVER, after};
+use super::entry::{Entry, is_same_value};
 
+/// The deadline of a value that does not expire.
+pub(super) const NEVER: u64 = u64::MAX;
+/// How long a tombstone is kept.
+pub(super) const GONE_KEPT: Duration = Duration::from_secs(60);
 /// The low byte of the version of a write that keeps the current deadline. The record for a plain
 /// value has no spare field for a flag, and anti-entropy preserves the version.
 const KEEPS_DEADLINE: u64 = 0xff;
 /// How much later than the current deadline such a write's own may be, and still be attributed to
 /// transit time. Beyond it, the writer must have seen a different deadline.
 pub(super) const TRANSIT_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the instant `time` after `now`, in nanoseconds.
+pub(super) fn after(now: u64, time: Duration) -> u64 {
+    now.saturating_add(u64::try_from(time.as_nanos()).unwrap_or(NEVER))
+}
+
+/// Returns when the tombstone of a value that was deleted at `now` is discarded.
+pub(super) fn gone_until(now: u64) -> u64 {
+    after(now, GONE_KEPT)
+}
 
 /// Returns the deadline of a value with `lives_ms` left at `now`. Zero means no expiry.
 pub(super) fn deadline(now: u64, lives_ms: u32) -> u64 {

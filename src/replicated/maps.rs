@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::crdt::{field_of, hash_of, hashes_of};
-use super::entry::Entry;
+use super::crdt::{hash_of, hashes_of};
+use super::entry::{Entry, field_of};
 use super::error::ReplicatedError;
 use super::handle::Inner;
 use super::namespace::ReplicatedState;

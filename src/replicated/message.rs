@@ -13,7 +13,7 @@ use weft_proto::wire::value::{RecordRange, RecordRanges, Tags, VERSION_MAX};
 
 use super::causal_context::Dot;
 use super::entry::{Content, Entry, Stamp};
-use super::map::{NEVER, after};
+use super::expiry::{NEVER, after};
 
 /// Prints in one message, and how many of each level stand for one of the level above.
 pub(super) const PRINTS: usize = 64;

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use weft_proto::id::Origin;
 
 use super::entry::{Entry, tags_of};
+use super::expiry::NEVER;
 use super::history::time_of;
-use super::map::NEVER;
 
 /// Identifies a record in the mesh, in the same terms as [`Applied`](crate::Applied).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

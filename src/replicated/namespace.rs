@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{oneshot, watch};
 use weft_proto::id::{Namespace, Origin};
 
+use super::causal_context::Noted;
 use super::crdt::Own;
 use super::history::History;
 use super::map::Map;
-use super::snapshot::Noted;
 use crate::registry::Registry;
 
 /// Whether a holder has everything.

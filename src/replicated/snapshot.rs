@@ -20,12 +20,13 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use weft_cache::TimeSource;
 use weft_proto::id::KeyHasher;
 use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 use weft_proto::wire::value::RecordRanges;
 
-use super::causal_context::Seen;
+use super::causal_context::{Noted, Seen};
 use super::entry::Entry;
 use super::map::{LEAVES, Map};
 use super::message::{put_entry, take_old_entries};
@@ -35,7 +36,6 @@ use crate::snapshot::{
     BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, calendar, corrupt, invalid,
     put_block,
 };
-use weft_cache::TimeSource;
 
 const HEADER: u8 = 0;
 const CONTEXT: u8 = 1;
@@ -44,13 +44,6 @@ const TRAILER: u8 = 3;
 
 const FORMAT: Format =
     Format { name: "replica snapshot", magic: b"weft held 2\n", trailer: TRAILER, version: 3 };
-
-/// A replica's causal context, and the greatest version that it knows.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Noted {
-    pub(super) seen: Seen,
-    pub(super) greatest: u64,
-}
 
 /// A snapshot of a replica that is ready to be written to a file.
 ///

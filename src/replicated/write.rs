@@ -16,13 +16,13 @@ use weft_proto::wire::value::{
 };
 
 use super::capacity::admit;
-use super::crdt::{Own, hash_of, hashes_of, print_of, records_of};
+use super::causal_context::Noted;
+use super::crdt::{self, Own, hash_of, hashes_of, print_of, records_of};
 use super::entry::{Content, Entry, Stamp, tags_of};
 use super::error::ReplicatedError;
-use super::map::{Map, NEVER, gone_until};
+use super::expiry::{self, NEVER, gone_until};
+use super::map::Map;
 use super::namespace::{Opened, Space, Standing};
-use super::snapshot::Noted;
-use super::{crdt, expiry};
 use crate::publish::{
     Call, Change, Changed, Expected, Outgoing, Portion, Publisher, Publishing, Room,
 };

@@ -16,8 +16,7 @@ use weft_proto::time::Instant;
 use weft_proto::wire::value::RecordRange;
 
 use crate::replicated::causal_context::{Dot, Seen};
-use crate::replicated::crdt::is_same_value;
-use crate::replicated::entry::Entry;
+use crate::replicated::entry::{Entry, is_same_value};
 use crate::replicated::map::{LEAVES, Map, hashes_of, leaf_of};
 use crate::replicated::message::{Answers, HASHES_MAX, PRINTS, Says, take_entries};
 

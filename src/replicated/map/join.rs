@@ -3,11 +3,10 @@
 use std::cmp::Ordering::{Greater, Less};
 use std::mem;
 
-use super::{Bucket, Map, NEVER, shard_of};
+use super::{Bucket, Map, shard_of};
 use crate::replicated::causal_context::Seen;
-use crate::replicated::crdt::is_same_value;
-use crate::replicated::entry::Entry;
-use crate::replicated::expiry;
+use crate::replicated::entry::{Entry, is_same_value};
+use crate::replicated::expiry::{self, NEVER};
 
 /// A change that a join made.
 #[derive(Debug)]

@@ -19,7 +19,6 @@ use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
 
 use smallvec::SmallVec;
 use weft_cache::sync::drop_later;
@@ -28,7 +27,7 @@ pub(super) use self::join::Joined;
 use self::shard::Shard;
 use super::causal_context::Dot;
 use super::entry::{Entry, Stamp};
-use super::expiry;
+use super::expiry::{self, NEVER, gone_until};
 use super::history::History;
 
 /// The highest bits of a hash select its leaf (W-70).
@@ -37,12 +36,8 @@ pub(super) const LEAVES: usize = 1 << LEAF_BITS;
 /// The number of locks. A shard is also one group of leaves in anti-entropy.
 const SHARDS: usize = 64;
 const LEAVES_PER_SHARD: usize = LEAVES / SHARDS;
-/// How long a tombstone is kept.
-pub(super) const GONE_KEPT: Duration = Duration::from_secs(60);
 /// The memory limit for tombstones. Above it, no new ones are kept.
 const GONE_BYTES_MAX: usize = 16 << 20;
-/// The deadline of a value that does not expire.
-pub(super) const NEVER: u64 = u64::MAX;
 
 /// The entries with one hash, sorted by key and share name.
 pub(super) type Bucket = SmallVec<[Entry; 2]>;
@@ -348,24 +343,14 @@ impl Drop for Map {
     }
 }
 
-/// Returns the instant `time` after `now`, in nanoseconds.
-pub(super) fn after(now: u64, time: Duration) -> u64 {
-    now.saturating_add(u64::try_from(time.as_nanos()).unwrap_or(NEVER))
-}
-
-/// Returns when the tombstone of a value that was deleted at `now` is discarded.
-pub(super) fn gone_until(now: u64) -> u64 {
-    after(now, GONE_KEPT)
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::replicated::entry::Content;
     use proptest::prelude::*;
     use weft_proto::id::{Boot, Origin, PeerId};
     use weft_proto::rng::mix;
 
     use super::*;
+    use crate::replicated::entry::Content;
 
     const SECOND: u64 = 1_000_000_000;
 

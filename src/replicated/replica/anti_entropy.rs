@@ -11,8 +11,8 @@ use super::{COMPARE_EVERY, Holding, Holds, Other, REST};
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::causal_context::{Dot, Seen};
 use crate::replicated::entry::Entry;
-use crate::replicated::expiry::TRANSIT_MAX;
-use crate::replicated::map::{Joined, NEVER, after};
+use crate::replicated::expiry::{NEVER, TRANSIT_MAX, after};
+use crate::replicated::map::Joined;
 use crate::replicated::message::Says;
 
 impl Holding {

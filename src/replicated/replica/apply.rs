@@ -14,9 +14,9 @@ use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
 use super::Holding;
 use super::verify::LATE_AFTER;
 use crate::replicated::causal_context::Dot;
-use crate::replicated::entry::{Content, Entry, Stamp};
-use crate::replicated::map::{NEVER, gone_until};
-use crate::replicated::{crdt, expiry};
+use crate::replicated::crdt;
+use crate::replicated::entry::{Content, Entry, Stamp, field_of};
+use crate::replicated::expiry::{self, NEVER, gone_until};
 
 /// How a batch of records arrived.
 #[derive(Clone, Copy, Debug)]
@@ -170,7 +170,7 @@ impl Holding {
         // The write may have extended other writers' shares, which only anti-entropy can restore.
         let has_expired_here = |field| {
             let bucket = self.space.map.bucket(hash);
-            let is_share = |one: &&Entry| one.key() == record.key && crdt::field_of(one) == field;
+            let is_share = |one: &&Entry| one.key() == record.key && field_of(one) == field;
             let mut shares = bucket.iter().filter(is_share).peekable();
             shares.peek().is_some() && shares.all(|one| one.is_gone || one.ends <= now.as_nanos())
         };

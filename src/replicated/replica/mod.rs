@@ -13,20 +13,6 @@ mod apply;
 mod injected_bugs;
 mod verify;
 
-use self::acks::Copies;
-pub(super) use self::apply::Delivery;
-use self::verify::{Unverified, Verification};
-use super::anti_entropy::round::Round;
-use super::anti_entropy::serve;
-use super::anti_entropy::serve::{ANSWER_BYTES, Pinned};
-use super::capacity;
-use super::causal_context::Seen;
-use super::contiguous::{Contiguous, Cursors};
-use super::expiry::mark_version;
-use super::fragments::Pieces;
-use super::message::{SEEN_HEAD_BYTES, Says};
-use super::namespace::{Space, Standing};
-use super::snapshot::Noted;
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,6 +25,19 @@ use weft_proto::node::Node;
 use weft_proto::rng::mix;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::value::{RecordRange, ValueRecord};
+
+use self::acks::Copies;
+pub(super) use self::apply::Delivery;
+use self::verify::{Unverified, Verification};
+use super::anti_entropy::round::Round;
+use super::anti_entropy::serve::{self, ANSWER_BYTES, Pinned};
+use super::capacity;
+use super::causal_context::{Noted, Seen};
+use super::contiguous::{Contiguous, Cursors};
+use super::expiry::mark_version;
+use super::fragments::Pieces;
+use super::message::{SEEN_HEAD_BYTES, Says};
+use super::namespace::{Space, Standing};
 
 /// A version is the calendar's milliseconds, and so many bits to count with.
 pub(super) const VERSION_SHIFT: u32 = 16;
