@@ -13,7 +13,7 @@ const EXPIRED_PER_STEP: usize = 64;
 ///
 /// Only live data counts. A write that is no larger than the entries it replaces always fits, and
 /// expired values are removed before a write is refused. `pending` is the growth of accepted writes
-/// that are not in the map yet, and `forgotten` is as for [`Map::expire`](super::map::Map::expire).
+/// that are not in the map yet, and `forgotten` is as for [`Map::expire`](super::storage::Map::expire).
 pub(super) fn admit(
     space: &Space,
     (hash, record): (u64, &ValueRecord<'_>),

@@ -14,7 +14,7 @@ use weft_proto::wire::value::{RecordRange, ValueChange};
 use super::causal_context::{Dot, Seen};
 use super::entry::{Content, Entry, Stamp, is_same_value};
 use super::expiry;
-use super::map::Map;
+use super::storage::Map;
 
 /// The bits of a hash that tell the fields of a key apart. The others are the key's, so its fields lie side by side.
 const FIELD_BITS: u32 = 20;

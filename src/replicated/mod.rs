@@ -47,7 +47,6 @@ mod expiry;
 mod fragments;
 mod handle;
 mod history;
-mod map;
 mod maps;
 mod merge;
 mod message;
@@ -57,6 +56,7 @@ mod recovery_check;
 mod replica;
 mod service;
 mod snapshot;
+mod storage;
 mod write;
 
 pub use self::builder::ReplicatedBuilder;

@@ -11,7 +11,7 @@ use weft_proto::id::{Namespace, Origin};
 use super::causal_context::Noted;
 use super::crdt::Own;
 use super::history::History;
-use super::map::Map;
+use super::storage::Map;
 use crate::registry::Registry;
 
 /// Whether a holder has everything.

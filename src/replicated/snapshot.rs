@@ -28,9 +28,9 @@ use weft_proto::wire::value::RecordRanges;
 
 use super::causal_context::{Noted, Seen};
 use super::entry::Entry;
-use super::map::{LEAVES, Map};
 use super::message::{put_entry, take_old_entries};
 use super::namespace::Opened;
+use super::storage::{LEAVES, Map};
 use crate::log;
 use crate::snapshot::{
     BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, calendar, corrupt, invalid,

@@ -21,8 +21,8 @@ use super::crdt::{self, Own, hash_of, hashes_of, print_of, records_of};
 use super::entry::{Content, Entry, Stamp, tags_of};
 use super::error::ReplicatedError;
 use super::expiry::{self, NEVER, gone_until};
-use super::map::Map;
 use super::namespace::{Opened, Space, Standing};
+use super::storage::Map;
 use crate::publish::{
     Call, Change, Changed, Expected, Outgoing, Portion, Publisher, Publishing, Room,
 };

@@ -17,8 +17,8 @@ use weft_proto::wire::value::RecordRange;
 
 use crate::replicated::causal_context::{Dot, Seen};
 use crate::replicated::entry::{Entry, is_same_value};
-use crate::replicated::map::{LEAVES, Map, hashes_of, leaf_of};
 use crate::replicated::message::{Answers, HASHES_MAX, PRINTS, Says, take_entries};
+use crate::replicated::storage::{LEAVES, Map, hashes_of, leaf_of};
 
 /// How long to wait for an answer at first, beside the round trip. It doubles with each try.
 const PATIENCE_MIN: Duration = Duration::from_millis(20);

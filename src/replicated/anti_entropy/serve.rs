@@ -5,11 +5,11 @@ use weft_proto::wire::value::RecordRanges;
 use super::round;
 use crate::replicated::causal_context::{Dot, Seen};
 use crate::replicated::entry::Entry;
-use crate::replicated::map::Map;
 use crate::replicated::message::{
     Answers, PRINTS, Says, VALUES_HEAD_BYTES, entry_bytes, put_entry,
 };
 use crate::replicated::namespace::Space;
+use crate::replicated::storage::Map;
 
 /// Bytes of values in one answer: with what a system takes for each packet they fit half the receive buffer of a
 /// default Linux.

@@ -12,8 +12,8 @@ use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::causal_context::{Dot, Seen};
 use crate::replicated::entry::Entry;
 use crate::replicated::expiry::{NEVER, TRANSIT_MAX, after};
-use crate::replicated::map::Joined;
 use crate::replicated::message::Says;
+use crate::replicated::storage::Joined;
 
 impl Holding {
     /// Starts the most urgent round that is due: with a replica that may have missed writes, with

@@ -14,8 +14,8 @@ use weft_proto::id::{Origin, PeerId};
 use weft_proto::range_set::RangeSet;
 use weft_proto::time::Instant;
 
-use crate::replicated::map::{hashes_of, leaf_of};
 use crate::replicated::message::Says;
+use crate::replicated::storage::{hashes_of, leaf_of};
 
 /// A record that arrives within this time of its timestamp is not verified. This bounds the
 /// difference between replicas' deadlines, and exceeds the skew of synchronised clocks.
