@@ -25,15 +25,16 @@ use crate::publish::Publisher;
 use crate::snapshot::Owner;
 use crate::types::Codec;
 
-/// A number that nobody else has.
+/// Returns a random number for use as a unique ID.
 fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Unless the application says otherwise.
+/// The default for [`ReplicatedBuilder::limit_bytes`].
 const LIMIT_BYTES_DEFAULT: usize = 256 << 20;
+/// The default for [`ReplicatedBuilder::ready_values`].
 const READY_VALUES_DEFAULT: usize = 16_384;
-/// The name of a codec, or of a merge: a word.
+/// The length limit for the name of a codec or merge function.
 const NAME_BYTES_MAX: usize = 32;
 
 /// Configures and opens a replicated namespace.
@@ -219,20 +220,20 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         Ok(inner)
     }
 
-    /// As [`open`](Self::open), without waiting.
+    /// Like [`open`](Self::open), but does not wait for synchronization.
     #[cfg(feature = "sim")]
     pub(crate) fn begin(self) -> Result<Replicated<V>, ReplicatedError> {
         self.begin_inner().map(Replicated::new)
     }
 
-    /// As [`open_maps`](Self::open_maps), without waiting.
+    /// Like [`open_maps`](Self::open_maps), but does not wait for synchronization.
     #[cfg(feature = "planted")]
     pub(crate) fn begin_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
         self.merge = Merge::Fields;
         self.begin_inner().map(ReplicatedMaps::new)
     }
 
-    /// How the values are written and merged, for others to compare.
+    /// Returns the schema: the names of the codec and merge function, which replicas compare.
     fn terms(&self) -> Result<String, ReplicatedError> {
         let (codec, (word, merge)) = (self.codec.name(), self.merge.terms());
         let max = NAME_BYTES_MAX;
@@ -275,7 +276,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             conflicts: 0.into(),
             ignored: 0.into(),
             own: Own { writer: random(), ..Own::default() }.into(),
-            // Its snapshot may come to others.
+            // Random, because other replicas may later restore a snapshot of these writes.
             alone_as: Origin { peer: PeerId(random()), boot: Boot(random()) },
             alone: noted.greatest.into(),
             restored: noted.into(),

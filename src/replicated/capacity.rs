@@ -6,14 +6,15 @@ use super::causal_context::Dot;
 use super::entry::{ENTRY_BYTES, Entry, WRITER_BYTES};
 use super::namespace::Space;
 
-/// Expired values that are removed at a time while making room.
+/// The number of expired values that are removed at a time to free capacity.
 const EXPIRED_PER_STEP: usize = 64;
 
 /// Returns how many bytes a write adds to the namespace, or `None` if it does not fit.
 ///
 /// Only live data counts. A write that is no larger than the entries it replaces always fits, and
-/// expired values are removed before a write is refused. `pending` is the growth of accepted writes
-/// that are not in the map yet, and `forgotten` is as for [`Map::expire`](super::storage::Map::expire).
+/// expired values are removed before a write is rejected. `pending_bytes` is the growth from
+/// accepted writes that are not stored yet, and `on_discard` is as for
+/// [`Storage::expire`](super::storage::Storage::expire).
 pub(super) fn admit(
     space: &Space,
     (hash, record): (u64, &ValueRecord<'_>),

@@ -12,22 +12,24 @@ use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::range_set::RangeSet;
 use weft_proto::wire::value::RecordRange;
 
-/// Streams that are remembered, half a megabyte of them. Beyond it the oldest lifetime is forgotten.
+/// The most streams that are tracked, about half a megabyte. Beyond this, the stream with the
+/// oldest generation is dropped.
 const ORIGINS_MAX: usize = 16_384;
-/// Ranges of one stream. Beyond it the upper half is forgotten.
+/// The most ranges per stream. Beyond this, the upper half is dropped.
 const RANGES_MAX: usize = 1_024;
 
-/// A record, by its stream and its number there.
+/// Identifies a record by its stream and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Dot {
     pub(super) origin: Origin,
     pub(super) seq: u64,
 }
 
+/// The sequence numbers that a replica has seen, by stream.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen(BTreeMap<Origin, RangeSet>);
 
-/// A replica's causal context, and the greatest version that it knows.
+/// A replica's causal context, and the highest version that it knows.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Noted {
     pub(super) seen: Seen,
@@ -61,7 +63,7 @@ impl Seen {
         }
     }
 
-    /// The ranges of a stream that were seen within one.
+    /// Returns the parts of a range that were seen.
     pub(super) fn within(&self, (origin, lo, hi): RecordRange) -> impl Iterator<Item = (u64, u64)> {
         let all = self.0.get(&origin).into_iter().flat_map(RangeSet::iter);
         all.map(move |(from, to)| (from.max(lo), to.min(hi))).filter(|(from, to)| from <= to)
@@ -73,7 +75,7 @@ impl Seen {
         gap.map(|(seq, _)| Dot { origin, seq })
     }
 
-    /// What was seen of each life of a peer.
+    /// Returns the seen sequence numbers of each generation of `peer`, oldest generation first.
     pub(super) fn of(&self, peer: PeerId) -> impl Iterator<Item = (Origin, &RangeSet)> {
         let [first, last] = [u64::MIN, u64::MAX].map(|boot| Origin { peer, boot: Boot(boot) });
         self.0.range(first..=last).map(|(&life, numbers)| (life, numbers))
@@ -85,7 +87,7 @@ impl Seen {
         }
     }
 
-    /// All ranges behind one, in the order of streams and numbers.
+    /// Returns the ranges that start after `last`, ordered by stream and sequence number.
     pub(super) fn after(&self, last: Option<Dot>) -> impl Iterator<Item = RecordRange> + '_ {
         let of_last = last.and_then(|last| Some((last, self.0.get(&last.origin)?)));
         let rest = of_last.into_iter().flat_map(|(last, numbers)| {

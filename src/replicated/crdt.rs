@@ -16,31 +16,35 @@ use super::entry::{Content, Entry, Stamp, is_same_value};
 use super::expiry;
 use super::storage::Map;
 
-/// The bits of a hash that tell the fields of a key apart. The others are the key's, so its fields lie side by side.
+/// The number of low hash bits that come from the field. The rest come from the key, so the fields
+/// of a key are adjacent.
 const FIELD_BITS: u32 = 20;
-/// How long a record may be under way within a mesh and still not change when a value ends.
+/// The longest transit time within a mesh for which a merged write that keeps the deadline does not
+/// move it.
 pub(super) const UNDER_WAY: Duration = Duration::from_secs(2);
 
-/// The hash under which a field of a key is held.
+/// Returns the hash under which a field of a key is stored.
 pub(super) fn hash_of(hasher: &KeyHasher, key: u64, field: &[u8]) -> u64 {
     let of_field = (1 << FIELD_BITS) - 1;
     if field.is_empty() { key } else { key & !of_field | hasher.hash(field).0 & of_field }
 }
 
-/// The first and the last hash under which a key has fields.
+/// Returns the first and last hash that the fields of a key can have.
 pub(super) const fn hashes_of(key: u64) -> (u64, u64) {
     let of_field = (1 << FIELD_BITS) - 1;
     (key & !of_field, key | of_field)
 }
 
-/// The shares that one writer goes on with: its own, and those of the lives before it that are complete here.
+/// The shares that a writer builds on: its own, and those of its previous generations that this
+/// replica has completely.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Own {
-    /// No other writer of the namespace has this number.
+    /// The writer ID, which is unique within the namespace.
     pub(super) writer: u64,
-    /// Earlier lives, and from which record on all of each are reflected here: none is to come that was not seen.
+    /// For each previous generation, the sequence number from which this replica has seen all of
+    /// its records, so that no unseen one can arrive.
     pub(super) before: BTreeMap<Origin, u64>,
-    /// See [`Planted`](super::Planted).
+    /// See [`InjectedBugs::takes_all_shares`](super::InjectedBugs::takes_all_shares).
     #[cfg(feature = "planted")]
     pub(super) takes_all: bool,
 }
@@ -57,12 +61,12 @@ impl Own {
     }
 }
 
-/// What these entries are, as one number: another one when any of them has changed.
+/// Returns a fingerprint that changes when any of the entries changes.
 pub(crate) fn print_of(entries: &[Entry]) -> u64 {
     entries.iter().fold(0, |all, entry| all ^ mix(entry.print()))
 }
 
-/// The records of these entries.
+/// Returns the records that set the entries, as sorted ranges.
 pub(super) fn records_of(entries: &[Entry]) -> Vec<RecordRange> {
     let mut dots: Vec<Dot> = entries.iter().map(Entry::dot).collect();
     dots.sort_unstable();
@@ -79,8 +83,8 @@ pub(super) fn records_of(entries: &[Entry]) -> Vec<RecordRange> {
 /// Applies a record that adds or removes shares, and returns the record of the writer's previous
 /// share.
 ///
-/// Unless `takes` is set, the superseded shares are removed but the new one is not added.
-/// `under_way` is the longest time that the record may have been in transit.
+/// Unless `should_add` is set, the superseded shares are removed but the new one is not added.
+/// `transit_max` is the longest time that the record may have been in transit.
 pub(super) fn apply(
     map: &Map,
     hasher: &KeyHasher,
@@ -152,7 +156,15 @@ mod tests {
         let seconds = |time: u64| time * 1_000_000_000;
         assert_eq!(put(1, 0, UNDER_WAY), Some(seconds(8)));
         assert_eq!(put(2, seconds(1), UNDER_WAY), Some(seconds(8)));
-        assert_eq!(put(3, seconds(5), Duration::MAX), Some(seconds(8)), "it came from far");
-        assert_eq!(put(4, seconds(5), UNDER_WAY), Some(seconds(13)), "it says more");
+        assert_eq!(
+            put(3, seconds(5), Duration::MAX),
+            Some(seconds(8)),
+            "an imported share keeps the deadline"
+        );
+        assert_eq!(
+            put(4, seconds(5), UNDER_WAY),
+            Some(seconds(13)),
+            "a late local share extends the deadline"
+        );
     }
 }

@@ -4,8 +4,8 @@
 //! ones. Local replicas apply them like any write, and gateways forward them to other regions. Two
 //! regions therefore converge even if records between them were lost.
 //!
-//! The exchange is the same [`round`](super::anti_entropy::round) that replicas of one mesh use, except that
-//! those apply the differences directly.
+//! The exchange is the same [`round`](super::anti_entropy::round) that the replicas of one mesh
+//! use, except that those apply the differences directly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,14 +28,15 @@ use super::namespace::{Space, Spaces, Standing};
 use super::write::Place;
 use crate::publish::Publisher;
 
-/// Bytes of values in one answer, and in each of its messages: more of them would wait for each other on a long way.
+/// The size limits for the entries in one response, and for each of its messages. They are large
+/// because every further request costs a round trip between regions.
 const ANSWER_BYTES: usize = 4 << 20;
 const MESSAGE_BYTES: usize = 256 << 10;
 
 /// Why a round with another region cannot complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The remote gateway has no synchronised replica.
+    /// The remote gateway has no synchronized replica.
     NoReplica,
     /// The remote replica uses a different codec or merge function.
     Terms,
@@ -80,13 +81,14 @@ pub(crate) fn with_remaining_ttl(
     record.text()
 }
 
-/// Tells one holding from the next: what one has seen says nothing of the other's values.
+/// Returns the instance ID, which distinguishes openings of the namespace. The causal context of
+/// one instance is not valid for the values of another.
 fn life(space: &Space) -> u32 {
-    // Truncation: half of a random number.
+    // Truncation is fine: the number is random.
     space.alone_as.peer.0 as u32
 }
 
-/// A held namespace of this peer.
+/// Returns this peer's replica of a namespace, if it is open.
 fn place(spaces: &Spaces, publisher: &Publisher, name: &str) -> Option<Place> {
     let opened = spaces.opened(name)?;
     Some(Place { opened, publisher: publisher.clone(), registry: Arc::clone(spaces.registry()) })
@@ -97,7 +99,8 @@ fn holds(place: &Place, asks: bool) -> Says {
     Says::Holds { is_whole: true, asks, restored: false, limit, terms }
 }
 
-/// What to answer to a holder in another region that compares. Nothing to what is no question.
+/// Returns the encoded responses to an anti-entropy request from another region. Messages that are
+/// not requests get no response.
 pub(crate) async fn answer(
     spaces: &Spaces,
     publisher: &Publisher,
@@ -139,25 +142,26 @@ pub(crate) async fn answer(
     says.iter().map(|says| says.bytes(name, now)).collect()
 }
 
-/// A comparison under way: this side asks.
+/// The requester's state for an anti-entropy round with another region.
 pub(crate) struct Comparing {
     place: Place,
     round: Round,
-    /// What the values here reflected when it began.
+    /// The local causal context at the start of the round.
     seen: Seen,
     greatest: u64,
-    /// The greatest version that may be imported.
+    /// The highest version that may be imported.
     version_max: u64,
     /// Whether the remote replica has confirmed that it uses the same codec and merge function.
     agrees: bool,
     failure: Option<Failure>,
     is_over: bool,
-    /// Records that reach no value at once, since they are long.
+    /// Imported writes that need fragments, and so do not take effect immediately.
     late: BTreeSet<Dot>,
 }
 
 impl Comparing {
-    /// Once this peer holds all that its region does; `None` if it holds none of it.
+    /// Waits until the local replica is synchronized, and starts a round. Returns `None` if the
+    /// namespace is not open, or the replica fails to synchronize.
     pub(crate) async fn begin(
         spaces: &Spaces,
         publisher: &Publisher,
@@ -170,14 +174,14 @@ impl Comparing {
         drop(settled.ok().filter(|standing| **standing == Standing::Whole)?);
         let Noted { seen, greatest } = place.noted().await.ok()?;
         let with = Origin { peer: PeerId(0), boot: Boot(0) };
-        // Truncation: any number will do that was not used lately.
+        // Truncation is fine: any number that was not used recently will do.
         let number = place.now() as u32;
         let round = Round::new(with, number, Duration::ZERO, place.space().limit).rechecking();
         let (agrees, failure, is_over, late) = (false, None, false, BTreeSet::new());
         Some(Self { place, round, seen, greatest, version_max, agrees, failure, is_over, late })
     }
 
-    /// The next question; none when it is over.
+    /// Returns the next encoded request, or `None` if the round has ended.
     pub(crate) fn ask(&mut self) -> Option<Vec<u8>> {
         let (name, now) = (self.place.space().name.as_str(), self.place.now());
         let is_empty = self.place.space().map.len() == 0;
@@ -191,11 +195,12 @@ impl Comparing {
         Some(says.bytes(name, now))
     }
 
-    /// Takes an answer. Returns the texts of records to be published for it, and whether it was the last one.
+    /// Handles one message of a response. Returns the texts of the records to publish for it, and
+    /// whether it was the last message of the response.
     pub(crate) fn heard(&mut self, answer: &[u8]) -> (Vec<Vec<u8>>, bool) {
         let now = self.place.now();
         let Ok((name, says)) = Says::read(answer, now) else { return (Vec::new(), false) };
-        // An earlier question may have been given up.
+        // The message may respond to a request of an abandoned round.
         let is_of_round = says.round().is_none_or(|round| round == self.round.number);
         if name != self.place.space().name.as_str() || !is_of_round {
             return (Vec::new(), false);
@@ -237,7 +242,7 @@ impl Comparing {
             }
             _ => false,
         };
-        // A part of an answer is followed by others.
+        // Entries and fingerprint responses can consist of several messages.
         let is_last = match Says::read(answer, now) {
             Ok((_, Says::Values { answers, .. } | Says::Part { answers, .. })) => answers.is_last,
             Ok((_, Says::Prints { .. })) => goes_on,
@@ -247,13 +252,14 @@ impl Comparing {
         (lacking, is_last)
     }
 
-    /// Records why the round fails. Returns `false`, because there is nothing more to ask.
+    /// Records why the round fails. Returns `false`, because no further request follows.
     const fn fail(&mut self, failure: Failure) -> bool {
         self.failure = Some(failure);
         false
     }
 
-    /// What the other has with these hashes and this region lacks, and what that one knows to be gone.
+    /// Compares the local and remote entries in a hash range. Appends records to `repairs` that
+    /// remove the values that the other region has deleted, and add those that this region lacks.
     fn compare(&mut self, hashes: (u64, u64), theirs: &[Entry], lacking: &mut Vec<Vec<u8>>) {
         let (mut ours, now) = (Vec::new(), self.place.now());
         self.place.space().map.walk(hashes, now, |_, alike| {
@@ -266,7 +272,8 @@ impl Comparing {
         };
         let is_new = |dot| !self.seen.contains(dot);
         for gone in ours.iter().filter(|one| self.round.shown.contains(one.dot())) {
-            // What takes its place has it go by itself, so that nobody finds nothing in between.
+            // A newer remote entry replaces this one when it is applied. A separate removal would
+            // let readers see no value in between.
             let stays = |(dot, stamp)| dot == gone.dot() || stamp > gone.stamp && is_new(dot);
             if !beside(theirs, gone).is_some_and(stays) {
                 let Dot { origin, seq } = gone.dot();
@@ -304,8 +311,9 @@ impl Comparing {
         self.failure.is_none() && self.round.is_done()
     }
 
-    /// What the other had seen, this region has seen too. To be called when all is compared, and everything is applied here that was
-    /// published for it.
+    /// Merges the remote causal context into the local one, except for fragmented writes.
+    ///
+    /// Call this only after the round is done and all of its records were applied locally.
     pub(crate) fn learn(&self) {
         let mut seen = Seen::default();
         for (origin, mut lo, hi) in self.round.shown.after(None) {
@@ -324,7 +332,7 @@ impl Comparing {
     }
 }
 
-/// The record that gives another region a value.
+/// Returns the text of a record that imports `entry` from another region.
 fn text_of(entry: &Entry, now: u64) -> Option<Vec<u8>> {
     let content = entry.content();
     let (tags, value) = (Tags::read(content.tags)?, content.value);

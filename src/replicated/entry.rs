@@ -12,7 +12,7 @@ use super::causal_context::Dot;
 
 /// The memory of an entry in addition to its key and value, as `weft-bench held` measures it.
 pub(super) const ENTRY_BYTES: usize = 120;
-/// Of a share's name, what follows the field: its writer.
+/// The size of the writer ID, which follows the field in a share ID.
 pub(super) const WRITER_BYTES: usize = size_of::<u64>();
 
 /// Orders the writes to a key. The greatest stamp wins.
@@ -27,7 +27,8 @@ pub(crate) struct Stamp {
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(super) hash: u64,
-    /// The deadline, in nanoseconds on this process's clock. A tombstone is discarded at this time.
+    /// The expiry time, in nanoseconds on this process's clock. A tombstone is discarded at this
+    /// time.
     pub(super) ends: u64,
     /// The immutable header, followed by the bytes of the [`Content`].
     written: ThinArc<Written, u8>,
@@ -37,7 +38,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Written {
     pub(super) stamp: Stamp,
-    /// The number of its record in the stream of the stamp's origin.
+    /// The sequence number of the record that set the entry, in the stream of the stamp's origin.
     pub(super) seq: u64,
     pub(super) is_gone: bool,
     key_len: u16,
@@ -45,13 +46,13 @@ pub(crate) struct Written {
     tags_len: u16,
 }
 
-/// The bytes of an entry. All but the value have less than 64 KiB each.
+/// The variable-length parts of an entry. All but the value are shorter than 64 KiB.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Content<'a> {
     pub(super) key: &'a [u8],
-    /// The name of a share; empty for a value that has none.
+    /// The field followed by the writer ID, or empty if the entry is not a share.
     pub(super) share: &'a [u8],
-    /// As [`Tags`] has them.
+    /// The tags, in the encoding of [`Tags`].
     pub(super) tags: &'a [u8],
     pub(super) value: &'a [u8],
 }
@@ -65,17 +66,18 @@ impl Deref for Entry {
 }
 
 impl Entry {
-    /// Returns the entry that record `seq` sets, with the deadline `ends`.
+    /// Returns the entry that record `seq` sets.
     pub(super) fn new(hash: u64, stamp: Stamp, seq: u64, content: Content<'_>, ends: u64) -> Self {
         let Content { key, share, tags, value } = content;
-        let [key_len, share_len, tags_len] = [key, share, tags]
-            .map(|bytes| u16::try_from(bytes.len()).expect("invariant: records have no longer"));
+        let [key_len, share_len, tags_len] = [key, share, tags].map(|bytes| {
+            u16::try_from(bytes.len()).expect("invariant: a record limits these lengths")
+        });
         let written = Written { stamp, seq, is_gone: false, key_len, share_len, tags_len };
         let bytes = [key, share, tags, value].concat();
         Self { hash, ends, written: ThinArc::from_header_and_slice(written, &bytes) }
     }
 
-    /// Returns a tombstone for this entry, to be discarded at `ends`.
+    /// Returns a tombstone for this entry, to be discarded at `deadline`.
     pub(super) fn gone(&self, ends: u64) -> Self {
         let written = Written { is_gone: true, tags_len: 0, ..**self };
         let Content { key, share, .. } = self.content();
@@ -83,7 +85,7 @@ impl Entry {
         Self { hash: self.hash, ends, written: ThinArc::from_header_and_slice(written, &name) }
     }
 
-    /// Bytes of its content.
+    /// Returns the size of the content in bytes.
     pub(super) fn len(&self) -> usize {
         self.written.slice.len()
     }
@@ -100,13 +102,13 @@ impl Entry {
         &self.written.slice[..self.key_len.into()]
     }
 
-    /// The key and the share name, which identify the entry.
+    /// Returns the key and the share ID, which together identify the entry.
     pub(super) fn name(&self) -> (&[u8], &[u8]) {
         let Content { key, share, .. } = self.content();
         (key, share)
     }
 
-    /// The entry's sort key in a map.
+    /// Returns the entry's sort key in storage and in messages.
     pub(super) fn place(&self) -> (u64, (&[u8], &[u8])) {
         (self.hash, self.name())
     }
@@ -130,23 +132,24 @@ impl Entry {
         Dot { origin: self.stamp.origin, seq: self.seq }
     }
 
+    /// Returns whether the entry is a value that has neither expired nor been cleared.
     pub(super) fn is_there(&self, now: u64, cleared: u64) -> bool {
         !self.is_gone && self.ends > now && self.stamp.version > cleared
     }
 
-    /// The entry's contribution to the fingerprint of its leaf.
+    /// Returns the entry's contribution to the fingerprint of its leaf.
     pub(super) fn print(&self) -> u64 {
         let Origin { peer, boot } = self.stamp.origin;
         mix(self.hash ^ mix(self.seq ^ mix(peer.0 ^ boot.0.rotate_left(29))))
     }
 
-    /// The bytes that the entry counts against the size limit.
+    /// Returns the bytes that the entry counts against the size limit.
     pub(super) fn size(&self) -> usize {
         ENTRY_BYTES + self.len()
     }
 }
 
-/// The field of a share.
+/// Returns the field of a share, which is empty outside maps.
 pub(super) fn field_of(entry: &Entry) -> &[u8] {
     let name = entry.content().share;
     &name[..name.len().saturating_sub(WRITER_BYTES)]
@@ -157,13 +160,13 @@ pub(super) fn is_same_value(one: &Entry, other: &Entry) -> bool {
     one.key() == other.key() && field_of(one) == field_of(other)
 }
 
-/// Who has written a share.
+/// Returns the writer ID of a share.
 #[cfg(feature = "regions")]
 pub(super) fn writer_of(entry: &Entry) -> Option<u64> {
     entry.content().share.last_chunk().map(|writer| u64::from_be_bytes(*writer))
 }
 
-/// The tags that any of these has.
+/// Returns the sorted union of the entries' tags, truncated to [`TAGS_MAX`].
 pub(super) fn tags_of(entries: &[Entry]) -> Vec<Box<[u8]>> {
     let of = |entry: &Entry| {
         Tags::read(entry.content().tags)

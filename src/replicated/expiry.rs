@@ -3,7 +3,7 @@
 //! A record carries the remaining time to live, and a replica counts it from the record's arrival.
 //! That is never too early, but it is too late by the time in transit. These rules keep that error
 //! from accumulating over many writes, and give all shares of a merged value the same deadline.
-//! `holding::verify` corrects the deadlines of records that arrived late.
+//! `replica::verify` corrects the deadlines of records that arrived late.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const KEEPS_DEADLINE: u64 = 0xff;
 /// transit time. Beyond it, the writer must have seen a different deadline.
 pub(super) const TRANSIT_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the instant `time` after `now`, in nanoseconds.
+/// Returns the instant `duration` after `now`, in nanoseconds.
 pub(super) fn after(now: u64, time: Duration) -> u64 {
     now.saturating_add(u64::try_from(time.as_nanos()).unwrap_or(NEVER))
 }
@@ -32,12 +32,13 @@ pub(super) fn gone_until(now: u64) -> u64 {
     after(now, GONE_KEPT)
 }
 
-/// Returns the deadline of a value with `lives_ms` left at `now`. Zero means no expiry.
+/// Returns the deadline of a value with `ttl_ms` left at `now`. Zero means no expiry.
 pub(super) fn deadline(now: u64, lives_ms: u32) -> u64 {
     if lives_ms == 0 { NEVER } else { after(now, Duration::from_millis(lives_ms.into())) }
 }
 
-/// Returns the lowest version from `least` on that says whether its write keeps the deadline.
+/// Returns the lowest version from `min_version` on that encodes whether its write keeps the
+/// deadline.
 pub(super) fn mark_version(least: u64, keeps_deadline: bool) -> u64 {
     let version = if keeps_deadline { least | KEEPS_DEADLINE } else { least };
     let version = version + u64::from(is_keeping(version) != keeps_deadline);
@@ -81,7 +82,7 @@ pub(super) fn of_merged(
     }
 }
 
-/// Sets the deadlines of `merged`, the result of anti-entropy between `mine` and `theirs`.
+/// Sets the deadlines of `merged`, the result of anti-entropy between `local` and `remote`.
 pub(super) fn reconcile(merged: &mut [Entry], mine: &[Entry], theirs: &[Entry]) {
     let mut values: Vec<Entry> = Vec::new();
     for entry in merged.iter().filter(|entry| !entry.is_gone) {
@@ -110,7 +111,8 @@ pub(super) fn reconcile(merged: &mut [Entry], mine: &[Entry], theirs: &[Entry]) 
     }
 }
 
-/// Returns the deadline of a value, or for a tombstone the time at which the value ended.
+/// Returns the deadline of a value, or for a tombstone the time at which the value expired or was
+/// deleted.
 fn expires_at(entry: &Entry) -> u64 {
     if entry.is_gone { entry.ends.saturating_sub(after(0, GONE_KEPT)) } else { entry.ends }
 }

@@ -3,17 +3,19 @@
 use weft_proto::id::Origin;
 use weft_proto::wire::value::ValueChange;
 
-/// Bytes of texts that are incomplete: beyond it the oldest is given up, and other holders have what it says.
+/// The memory limit for incomplete records. Beyond it, the oldest is abandoned, and its value has
+/// to come from another replica.
 const BYTES_MAX: usize = 16 << 20;
-/// What a piece takes beside its text.
+/// The memory that a fragment takes in addition to its bytes.
 const PIECE_COST: usize = 64;
 
+/// A record text of which some fragments have arrived.
 #[derive(Debug)]
 struct Text {
-    /// Of the stream, and the text's number there.
+    /// The stream, and the ID of the text within it.
     of: (Origin, u32),
     pieces: Vec<Option<Box<[u8]>>>,
-    /// The number of the last piece's record, once it has arrived.
+    /// The sequence number of the last fragment, once that has arrived.
     last: u64,
 }
 
@@ -24,6 +26,7 @@ impl Text {
     }
 }
 
+/// Collects fragments until a record text is complete.
 #[derive(Debug, Default)]
 pub(crate) struct Pieces {
     texts: Vec<Text>,
@@ -31,8 +34,10 @@ pub(crate) struct Pieces {
 }
 
 impl Pieces {
-    /// Takes in a piece, by the number of its record. With the one that completes it, returns the text and the number of
-    /// its last record; and whether another text was given up for it.
+    /// Adds the fragment from record `seq` of `origin`.
+    ///
+    /// If that completes a text, returns the sequence number of its last fragment and the text. The
+    /// flag is `true` if an incomplete text was abandoned to stay within the memory limit.
     pub(crate) fn add(
         &mut self,
         (origin, seq): (Origin, u64),

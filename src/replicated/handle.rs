@@ -25,8 +25,9 @@ use crate::types::Codec;
 #[cfg(feature = "regions")]
 use crate::types::Figure;
 
+/// The state that all clones of a handle share.
 pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
-    /// Values that readers have asked for, as they want them. The map behind it is their source.
+    /// A cache of decoded values, filled from the replica's storage.
     pub(super) ready: Cache<V>,
     pub(super) codec: Arc<dyn Codec<V>>,
     pub(super) merge: Merge<V>,
@@ -86,10 +87,10 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         }
     }
 
-    /// The value as it was written, read and kept ready.
+    /// Handles a cache miss: decodes the value from storage and caches it.
     fn look_up(&self, key: &[u8]) -> Result<Option<V>, ReplicatedError> {
         let inner = &*self.inner;
-        // Before the map is asked: should the value change meanwhile, this one is not stored.
+        // Reserve before reading storage, so that a value that changes concurrently is not cached.
         let reservation = inner.ready.reserve(key);
         let entries = inner.find(key)?;
         let Some(value) = inner.read(&entries)? else {
@@ -140,7 +141,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         };
         let value = value.clone();
         let make = move |there: &[Entry], own: &Own| {
-            // To others' shares nothing is added that is here already.
+            // A fold builds on this writer's shares only, so that no contribution counts twice.
             let mine = there.iter().filter(|entry| !is_fold || own.has(entry));
             let replaced: Vec<Entry> = mine.cloned().collect();
             let (old, new) = (inner.read(&replaced)?, value.clone());
@@ -273,14 +274,14 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let (inner, key) = (&*self.inner, key.as_ref());
         let hash = inner.place.publisher.hash(key).0;
         let history = inner.place.map()?.history().ok_or(ReplicatedError::Forgotten)?;
-        // What was written last, and not since, may have made room for others there.
+        // The history may have evicted the current value, so check storage first.
         let mut found = inner.find(key)?;
         found.retain(|entry| entry.stamp.version <= version_at(time));
         if found.is_empty() {
             let entry = history.at(hash, key, time).map_err(|()| ReplicatedError::Forgotten)?;
             found.extend(entry);
         }
-        // By when it was to end, and how long ago that moment is.
+        // Convert `time` to the monotonic clock, and drop values that had expired by then.
         let ago = SystemTime::now().duration_since(time).unwrap_or_default();
         let then =
             u64::try_from(ago.as_nanos()).map_or(0, |ago| inner.place.now().saturating_sub(ago));
@@ -337,8 +338,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         Ok(Snapshot { opened, noted, owner, hasher: publisher.hasher().clone(), time })
     }
 
-    /// Returns the number of entries in memory. Expired entries may count for a few more seconds, and
-    /// a merged value counts once for each peer that wrote it.
+    /// Returns the number of entries in memory. Expired entries may count for a few more seconds,
+    /// and a merged value counts once for each peer that wrote it.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.place.space().map.len()
@@ -350,7 +351,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         self.len() == 0
     }
 
-    /// Returns the synchronisation state and statistics of this replica.
+    /// Returns the synchronization state and statistics of this replica.
     #[must_use]
     pub fn state(&self) -> ReplicatedState {
         self.inner.place.space().state()
@@ -369,7 +370,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     }
 }
 
-/// Some keys, and their values or why they can't be read.
+/// A batch of keys, each with its value or a read error.
 type Page<V> = Vec<(Vec<u8>, Result<V, ReplicatedError>)>;
 
 /// An iterator over batches of keys and values, returned by [`Replicated::pages`].
@@ -425,13 +426,14 @@ impl<V: Clone + Send + Sync + 'static> Inner<V> {
         Ok(map.all((hash, hash), key, self.place.now()))
     }
 
-    /// The value that these entries of a key are.
+    /// Decodes the entries of a key and merges them into one value.
     fn read(&self, entries: &[Entry]) -> Result<Option<V>, ReplicatedError> {
         let values = entries.iter().map(|entry| self.codec.decode(entry.value()));
         let values = values.collect::<Result<Vec<V>, _>>().map_err(ReplicatedError::Decode)?;
         self.merge.all(values)
     }
 
+    /// Returns the error that corresponds to a failed or stopped replica.
     pub(super) fn check(&self, standing: &Standing) -> Result<(), ReplicatedError> {
         let Space { terms, limit, .. } = self.place.space();
         match standing {

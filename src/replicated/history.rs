@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::entry::{ENTRY_BYTES, Entry};
 
-/// Moments at which all was deleted that are kept in mind.
+/// The number of recent `clear` operations that are remembered.
 const CLEARS_MAX: usize = 64;
 
 /// A version of a key, returned by [`Replicated::history`](crate::Replicated::history).
@@ -21,33 +21,36 @@ pub struct Past<V> {
     pub written_at: SystemTime,
 }
 
-/// When a version was written.
+/// Returns the wall-clock time at which a version was written.
 pub(super) fn time_of(version: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(version >> 16)
 }
 
-/// The greatest version that can have been written by then.
+/// Returns the highest version that can have been written by `time`.
 pub(super) fn version_at(time: SystemTime) -> u64 {
     let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     u64::try_from(millis).map_or(u64::MAX, |millis| millis.saturating_mul(1 << 16) | 0xffff)
 }
 
-/// What a version takes in the order, also when it is gone before its turn.
+/// The memory of one slot in the queue, which counts even after its version was evicted.
 const PLACE_BYTES: usize = 32;
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// Versions of all keys as they came, but for those that were one too many.
+    /// The versions of all keys in arrival order. A slot is emptied when its key exceeds the
+    /// version limit.
     order: VecDeque<Option<Entry>>,
-    /// The number of the first place in the order.
+    /// The number of the first slot in `queue`.
     first: u64,
-    /// By the hashes of their keys, the places of versions: the oldest first.
+    /// The slots of each key hash, oldest first.
     keys: HashMap<u64, VecDeque<u64>>,
     bytes: usize,
+    /// The versions of recent `clear` operations.
     clears: VecDeque<u64>,
-    /// The greatest version that made room for others.
+    /// The highest version that was evicted.
     forgotten: u64,
-    /// Up to this version others may have been shown that are not here.
+    /// The version from which the history is complete. Other replicas may have exposed earlier
+    /// versions that never reached this one.
     begun: u64,
 }
 
@@ -56,7 +59,7 @@ impl Kept {
         self.order.get(usize::try_from(place - self.first).ok()?)?.as_ref()
     }
 
-    /// The versions of a key, by when they were written.
+    /// Returns the versions of a key, oldest first.
     fn of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
         let places = self.keys.get(&hash).into_iter().flatten();
         let versions = places.filter_map(|&place| self.at(place)).filter(|one| one.key() == key);
@@ -91,12 +94,12 @@ pub(super) struct History {
     versions: usize,
     bytes_max: usize,
     kept: Mutex<Kept>,
-    /// What it takes, for those who must not wait for the lock.
+    /// A copy of the size in `state`, readable without the lock.
     bytes: AtomicUsize,
 }
 
 impl History {
-    /// Of each key so many versions, in so many bytes altogether.
+    /// Creates a history of up to `versions_max` versions per key and `bytes_max` bytes in total.
     pub(super) fn new(versions: usize, bytes_max: usize) -> Self {
         Self { versions, bytes_max, kept: Mutex::default(), bytes: AtomicUsize::new(0) }
     }
@@ -105,12 +108,12 @@ impl History {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes that it takes.
+    /// Returns the size of the history in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
 
-    /// A key has this now.
+    /// Records a new version of a key.
     pub(super) fn note(&self, entry: &Entry) {
         let mut kept = self.kept();
         let place = kept.first + kept.order.len() as u64;
@@ -135,13 +138,13 @@ impl History {
         self.bytes.store(kept.bytes, Relaxed);
     }
 
-    /// It is complete from here on.
+    /// Marks the history as complete from `version` on.
     pub(super) fn begin(&self, version: u64) {
         let mut kept = self.kept();
         kept.begun = kept.begun.max(version);
     }
 
-    /// All that has this version or a lower one was deleted.
+    /// Records that all values with this version or a lower one were deleted.
     pub(super) fn note_clear(&self, version: u64) {
         let mut kept = self.kept();
         kept.clears.push_back(version);
@@ -150,14 +153,15 @@ impl History {
         }
     }
 
-    /// The versions of a key, the newest first.
+    /// Returns the versions of a key, newest first.
     pub(super) fn of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
         let mut versions = self.kept().of(hash, key);
         versions.reverse();
         versions
     }
 
-    /// What a key was then. `Err` if that may have been forgotten.
+    /// Returns the entry that a key had at `time`, or `Err` if the history may not reach back that
+    /// far.
     pub(super) fn at(&self, hash: u64, key: &[u8], time: SystemTime) -> Result<Option<Entry>, ()> {
         let (kept, then) = (self.kept(), version_at(time));
         let newest = kept.of(hash, key).into_iter().rfind(|one| one.stamp.version <= then);

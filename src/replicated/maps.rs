@@ -75,7 +75,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
     pub fn fields(&self, key: impl AsRef<[u8]>) -> Result<BTreeMap<Vec<u8>, V>, ReplicatedError> {
         let key = key.as_ref();
         let mut entries = self.find(key, hashes_of(self.inner.place.publisher.hash(key).0))?;
-        // The newest of each is the last, and so the one that stays.
+        // The newest entry of each field sorts last, so it overwrites the others in the map.
         entries.sort_unstable_by_key(|entry| entry.stamp);
         let read = |entry: &Entry| Ok((field_of(entry).to_vec(), self.read(entry)?));
         entries.iter().map(read).collect()
@@ -109,7 +109,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
         self.inner.write(&[], Ok(What::Clear))
     }
 
-    /// Returns the synchronisation state and statistics of this replica.
+    /// Returns the synchronization state and statistics of this replica.
     #[must_use]
     pub fn state(&self) -> ReplicatedState {
         self.inner.place.space().state()
@@ -130,7 +130,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
     }
 }
 
-/// This, or nothing, in the place of what a field has.
+/// Returns an operation that replaces all shares of a field with `value`, or removes the field.
 fn instead_of<'a>(field: Vec<u8>, value: Option<Vec<u8>>) -> What<'a> {
     let of_field = field.clone();
     let make = move |there: &[Entry], _: &_| {

@@ -6,23 +6,24 @@ use std::sync::Arc;
 
 use super::error::ReplicatedError;
 
-/// A function of the application: of what is there, and what comes to it.
+/// An application's merge function, which takes the current value and the new one.
 pub(super) type Combine<V> = Arc<dyn Fn(V, V) -> V + Send + Sync>;
 
-/// What stays of several writes of a key.
+/// The strategy for resolving several writes to a key.
 pub(super) enum Merge<V> {
-    /// The newest.
+    /// Keeps the newest write.
     Newest,
-    /// All, in any order and as often as they come, by a function of this name.
+    /// Merges all writes with a named function that tolerates reordering and duplicates.
     Join(&'static str, Combine<V>),
-    /// All, each once.
+    /// Merges all writes with a named function, counting each exactly once.
     Fold(&'static str, Combine<V>),
-    /// The newest of each field.
+    /// Keeps the newest write of each field.
     Fields,
 }
 
 impl<V> Merge<V> {
-    /// What peers compare, behind the codec's name: a word, and the name of the function if there is one.
+    /// Returns the parts of the schema that follow the codec name: the kind of merge, and the name
+    /// of the function if there is one.
     pub(super) const fn terms(&self) -> (&'static str, Option<&'static str>) {
         match self {
             Self::Newest => ("", None),
@@ -32,8 +33,9 @@ impl<V> Merge<V> {
         }
     }
 
-    /// One value out of all; none of none. The application's function runs on the caller's thread, and what it
-    /// panics with ends there.
+    /// Merges `values` into one, or returns `None` if there are none.
+    ///
+    /// The application's function runs on the calling thread, and a panic in it becomes an error.
     pub(super) fn all(
         &self,
         values: impl IntoIterator<Item = V>,

@@ -15,42 +15,48 @@ use super::causal_context::Dot;
 use super::entry::{Content, Entry, Stamp};
 use super::expiry::{NEVER, after};
 
-/// Prints in one message, and how many of each level stand for one of the level above.
+/// The number of fingerprints per message. This is also the number of groups, and of leaves per
+/// group.
 pub(super) const PRINTS: usize = 64;
-/// How values are written and merged: two names, and a word.
+/// The size limit of a schema, which consists of a codec name, a merge kind and a merge name.
 pub(super) const TERMS_BYTES_MAX: usize = 80;
-/// Ranges of hashes in one question.
+/// The most hash ranges in one entries request.
 pub(super) const HASHES_MAX: usize = 16;
-/// What an entry takes in a message beside its key and value.
+/// The size of the fixed fields of an encoded entry.
 const ENTRY_HEAD_BYTES: usize = 8 + 8 + 16 + 8 + 4 + 2 + 2 + 2 + 4;
-/// What a message says before its entries, beside the name of the namespace.
+/// The size of an entries response, excluding the entries and the namespace name.
 pub(super) const VALUES_HEAD_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8;
-/// What is said before the ranges, beside the name of the namespace.
+/// The size of a causal context response, excluding the ranges and the namespace name.
 pub(super) const SEEN_HEAD_BYTES: usize = 1 + 1 + 4 + 4 + 8 + 8 + 1;
 
-/// A message.
+/// A message between replicas.
+///
+/// `round` identifies an anti-entropy round, and `instance` one opening of the namespace by the
+/// responder.
 #[derive(Clone, Debug)]
 pub(super) enum Says {
-    /// The sender holds the namespace.
+    /// Kind 0: the sender is a replica of the namespace.
     Holds {
-        /// It has everything, as far as it knows.
+        /// Whether the sender is synchronized.
         is_whole: bool,
-        /// It wants to know whether the addressee does.
+        /// Whether the sender asks if the receiver is a replica.
         asks: bool,
-        /// It took up a snapshot, so it may have what nobody else has.
+        /// Whether the sender restored a snapshot, and so may have values that no other replica
+        /// has.
         restored: bool,
-        /// Bytes that it may hold.
+        /// The sender's size limit in bytes.
         limit: u64,
-        /// How it writes and merges values.
+        /// The names of the sender's codec and merge function.
         terms: String,
     },
-    /// The sender holds nothing of it.
+    /// Kind 1: the sender is not a replica of the namespace.
     Nothing,
-    /// The sender holds the namespace anew since it told what it has seen.
+    /// Kind 9: the sender has reopened the namespace since it reported its causal context.
     Over { round: u32 },
-    /// Which records do the addressee's values reflect? From one on.
+    /// Kind 2: requests the receiver's causal context, continuing after the given record.
     AskSeen { round: u32, life: u32, after: Option<Dot> },
-    /// These; the greatest version it knows, and the one up to which all is gone.
+    /// Kind 3: part of the sender's causal context, the highest version that it knows, and the
+    /// version up to which all values are deleted.
     Seen {
         round: u32,
         life: u32,
@@ -59,27 +65,30 @@ pub(super) enum Says {
         is_last: bool,
         ranges: Vec<RecordRange>,
     },
-    /// What are the prints of the leaves in these groups of 64, a bit for each? Without any: those of the groups.
+    /// Kind 4: requests the leaf fingerprints of each group in the bitmap `groups`. An empty bitmap
+    /// requests the group fingerprints.
     AskPrints { round: u32, life: u32, groups: u64 },
-    /// These.
+    /// Kind 5: the leaf fingerprints of `group`, or the group fingerprints if it is `None`.
     Prints { round: u32, group: Option<u8>, prints: Vec<u32> },
-    /// What is there with hashes in these ranges? In small packets, if larger ones don't arrive. Where what the
-    /// first hash has comes in parts, from this one on.
+    /// Kind 6: requests the entries in some hash ranges.
     AskValues {
         round: u32,
         life: u32,
         question: u32,
+        /// Whether to respond with small packets, because larger ones may not be arriving.
         small: bool,
+        /// Where to resume, if the entries of the first hash are sent in fragments.
         offset: u32,
         hashes: Vec<(u64, u64)>,
     },
-    /// All that is there with these, which may be fewer than were asked for.
+    /// Kind 7: all entries in a hash range, which may be only part of the requested ranges.
     Values { round: u32, answers: Answers, hashes: (u64, u64), entries: Vec<Entry> },
-    /// Are these records of the sender's reflected by the addressee's values?
+    /// Kind 10: asks whether the receiver has seen these records of the sender.
     AskHas { lo: u64, hi: u64 },
-    /// They are, of those that the addressee wrote in this life.
+    /// Kind 11: confirms that the sender has seen these records of the receiver's generation
+    /// `boot`.
     Has { boot: Boot, lo: u64, hi: u64 },
-    /// A part of what is there with one hash, as a row of entries too long for a packet.
+    /// Kind 8: a fragment of the encoded entries with one hash, which do not fit in one packet.
     Part {
         round: u32,
         answers: Answers,
@@ -91,11 +100,13 @@ pub(super) enum Says {
     },
 }
 
-/// Which question for values something answers, and whether it is the last of the answer. Packets may come twice,
-/// and an answer leads to one question.
+/// Matches an entries response to its request.
+///
+/// Packets may be duplicated, so the requester uses this to send only one request per response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Answers {
     pub(super) question: u32,
+    /// Whether this is the last message of the response.
     pub(super) is_last: bool,
     /// Whether the sender has not verified the deadline of one of the entries.
     pub(super) is_unverified: bool,
@@ -120,14 +131,14 @@ fn take_origin(reader: &mut Reader<'_>) -> Result<Origin, DropReason> {
     Ok(Origin { peer: PeerId(reader.u64()?), boot: Boot(reader.u64()?) })
 }
 
-/// Milliseconds that are left of an entry's time; 0 if it has no end.
+/// Returns an entry's remaining time to live in milliseconds, or 0 if it never expires.
 pub(super) fn lives_ms(entry: &Entry, now: u64) -> u32 {
     let lives_ms = entry.ends.saturating_sub(now).div_ceil(1_000_000).clamp(1, u32::MAX.into());
-    // Truncation: just brought below it.
+    // The cast is lossless after the clamp.
     if entry.ends == NEVER { 0 } else { lives_ms as u32 }
 }
 
-/// Appends an entry; what is left of its time travels, and no clock.
+/// Appends an entry. The deadline is encoded as the remaining time, so clocks need not agree.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry, now: u64) {
     let Content { key, share, tags, value } = entry.content();
     out.put_u64(entry.hash);
@@ -136,23 +147,24 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry, now: u64) {
     out.put_u64(entry.seq);
     out.put_u32(lives_ms(entry, now));
     for bytes in [key, share, tags] {
-        out.put_u16(u16::try_from(bytes.len()).expect("invariant: a record's"));
+        out.put_u16(u16::try_from(bytes.len()).expect("invariant: a record limits the length"));
     }
-    out.put_u32(u32::try_from(value.len()).expect("invariant: a record's value"));
+    out.put_u32(u32::try_from(value.len()).expect("invariant: a record limits the length"));
     [key, share, tags, value].into_iter().for_each(|bytes| out.extend_from_slice(bytes));
 }
 
-/// Bytes of an entry in a message.
+/// Returns the encoded size of an entry.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     ENTRY_HEAD_BYTES + entry.len()
 }
 
-/// Reads a row of entries.
+/// Decodes a sorted list of entries.
 pub(super) fn take_entries(bytes: &[u8], now: u64) -> Result<Vec<Entry>, DropReason> {
     take_old_entries(bytes, now, Duration::ZERO)
 }
 
-/// Reads a row of entries that was written so long ago. What has expired since then ends now.
+/// Decodes a sorted list of entries that was encoded `age` ago. Entries that have expired since
+/// then get the deadline `now`.
 pub(super) fn take_old_entries(
     bytes: &[u8],
     now: u64,
@@ -182,7 +194,7 @@ pub(super) fn take_old_entries(
 }
 
 impl Says {
-    /// Of the comparison that it is a part of.
+    /// Returns the round that a response belongs to.
     #[cfg(feature = "regions")]
     pub(super) const fn round(&self) -> Option<u32> {
         match self {
@@ -195,7 +207,7 @@ impl Says {
         }
     }
 
-    /// Whether its sender waits for an answer.
+    /// Returns whether the sender expects a response.
     pub(super) const fn is_question(&self) -> bool {
         matches!(
             self,
@@ -207,10 +219,10 @@ impl Says {
         )
     }
 
-    /// The message, about a namespace.
+    /// Encodes the message for the namespace `name`.
     pub(super) fn bytes(&self, name: &str, now: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        out.put_u8(u8::try_from(name.len()).expect("invariant: a namespace's name"));
+        out.put_u8(u8::try_from(name.len()).expect("invariant: namespace names are short"));
         out.extend_from_slice(name.as_bytes());
         match self {
             Self::Holds { is_whole, asks, restored, limit, terms } => {
@@ -299,7 +311,7 @@ impl Says {
         out
     }
 
-    /// Reads the name of a namespace, and what is said of it.
+    /// Decodes a message and the name of its namespace.
     pub(super) fn read(bytes: &[u8], now: u64) -> Result<(&str, Self), DropReason> {
         let bad = DropReason::BadSection;
         let mut reader = Reader::new(bytes);
@@ -397,11 +409,12 @@ impl Says {
     }
 }
 
-/// What any bytes may do as a message: nothing, or it comes back as it was read.
+/// Fuzz target: checks that any input either fails to decode or survives a round trip.
 pub(crate) fn any_message(bytes: &[u8]) {
     if let Ok((name, says)) = Says::read(bytes, 0) {
         let again = says.bytes(name, 0);
-        let (name_again, says_again) = Says::read(&again, 0).expect("its own bytes");
+        let (name_again, says_again) =
+            Says::read(&again, 0).expect("an encoded message should decode");
         assert_eq!((name, format!("{says:?}")), (name_again, format!("{says_again:?}")));
     }
 }

@@ -10,7 +10,7 @@ use super::history::time_of;
 
 /// Identifies a record in the mesh, in the same terms as [`Applied`](crate::Applied).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, reason = "nothing else tells records apart")]
+#[expect(clippy::exhaustive_structs, reason = "these fields fully identify a record")]
 pub struct RecordId {
     /// The ID of the peer that published the record.
     pub peer: u64,

@@ -3,35 +3,43 @@
 //! Every peer that opens a namespace is a full replica. Writes travel as ordinary records, which
 //! the mesh numbers, logs, repairs and relays. This module adds conflict resolution
 //! (last-writer-wins or a CRDT merge) and anti-entropy, which copies the values a replica missed.
+//! Decisions 038, 039 and 055 in `docs/decisions` explain the design, and W-70 in `proto/WIRE.md`
+//! specifies the messages.
 //!
-//! | File | Contents |
+//! A write goes from a `handle` through `write` and the publish queue to the event loop. There,
+//! `service` gives it a version and publishes it, and `replica` applies it to `storage` once it has
+//! a sequence number. Reads bypass the event loop: they use a cache of decoded values, and
+//! `storage` on a miss.
+//!
+//! | Module | Contents |
 //! | --- | --- |
-//! | `handle` | [`Replicated`], the public handle |
+//! | **Public API** | |
 //! | `builder` | [`ReplicatedBuilder`]: configuration and opening |
-//! | `codec` | Value serialization |
-//! | `write` | [`ReplicatedWrite`]: write options and publishing |
-//! | `change` | A queued write and its completion channel |
-//! | `space` | State shared between handles and the event loop |
-//! | `merge` | Conflict resolution strategies |
-//! | `share` | Per-writer CRDT state |
+//! | `handle` | [`Replicated`], the public handle |
 //! | `maps` | [`ReplicatedMaps`]: keys with fields |
+//! | `write` | [`ReplicatedWrite`]: write options and publishing |
+//! | `merge` | Conflict resolution strategies |
+//! | `meta` | Value metadata |
+//! | `snapshot` | Snapshot files |
+//! | `error` | Errors |
+//! | **Data** | |
+//! | `namespace` | State shared between handles and the event loop |
+//! | `storage` | Entries, ordered by key hash |
 //! | `entry` | One stored value |
-//! | `map` | Storage, ordered by key hash |
+//! | `crdt` | Per-writer CRDT state (shares) |
 //! | `expiry` | Rules that give a value one deadline on all replicas |
 //! | `capacity` | The size limit |
 //! | `history` | Previous versions of keys |
-//! | `meta` | Value metadata |
-//! | `pieces` | Reassembly of values that span several records |
-//! | `seen` | Causal context |
+//! | **Replication** | |
+//! | `service` | Event-loop state of all replicated namespaces |
+//! | `replica` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
+//! | `causal_context` | The set of records that a replica's values reflect |
 //! | `contiguous` | Deferred updates of the causal context |
-//! | `holder` | Event-loop state of all replicated namespaces |
-//! | `holding` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
-//! | `round` | Anti-entropy, requesting side |
-//! | `serve` | Anti-entropy, responding side |
-//! | `distant` | Anti-entropy between regions |
-//! | `says` | Wire format of messages between replicas |
-//! | `snapshot` | Snapshot files |
-//! | `error` | Errors |
+//! | `fragments` | Reassembly of values that span several records |
+//! | `anti_entropy` | The requester and responder of an anti-entropy round |
+//! | `message` | Wire format of messages between replicas |
+//! | `cross_region` | Anti-entropy between regions |
+//! | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
 
 mod anti_entropy;
 mod builder;
@@ -81,28 +89,30 @@ pub(crate) use self::service::{Holder, Published};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;
 
-/// Mechanisms that are switched off, to prove that whoever checks a mesh would notice.
+/// Injected bugs, each of which disables one safeguard to prove that the checkers detect it.
 #[cfg(feature = "planted")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Planted {
-    /// Records that can't be had any more count as seen.
+    /// Adds unrecoverable records to the causal context.
     pub(crate) gone_counts_as_seen: bool,
-    /// What another holder has seen is not asked for: what is absent there stays here.
+    /// Ignores the remote causal context, so anti-entropy never removes a value.
     pub(crate) no_context: bool,
-    /// Whoever adds to a value takes over the shares of others too.
+    /// Makes a writer fold other writers' shares into its own.
     pub(crate) takes_all_shares: bool,
-    /// What a peer had applied before it opened a namespace counts as reflected by its values.
+    /// Adds the records that a peer applied before it opened the namespace to the causal context.
     pub(crate) adopted_counts_as_seen: bool,
-    /// A record sets its value though the holder has seen it before.
+    /// Stores a record's value even if the record is already in the causal context.
     pub(crate) seen_not_asked: bool,
-    /// A holder is taken to have seen what it applies only after it has shown its values.
+    /// Extends the remote causal context to records that the responder applies only after it has
+    /// listed its entries.
     pub(crate) seen_late: bool,
-    /// What any holder has seen counts as seen by the one that is compared with.
+    /// Merges the local causal context into the remote one.
     pub(crate) seen_united: bool,
-    /// A holder copies values, but neither the greatest version nor the last clear.
+    /// Makes anti-entropy copy values, but neither the highest version nor the last `clear`.
     pub(crate) clear_not_copied: bool,
-    /// A holder takes itself for whole while no other one has said that it is.
+    /// Makes a replica declare itself synchronized whenever it knows of no synchronized replica,
+    /// without waiting for other members to respond.
     pub(crate) whole_unasked: bool,
-    /// The time to live of a late record is counted from its arrival, and never verified.
+    /// Counts the time to live of a late record from its arrival, and never verifies it.
     pub(crate) deadlines_unverified: bool,
 }

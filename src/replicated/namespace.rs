@@ -14,27 +14,28 @@ use super::history::History;
 use super::storage::Map;
 use crate::registry::Registry;
 
-/// Whether a holder has everything.
+/// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// It looks for other holders, or copies what they have.
+    /// The replica is discovering other replicas or copying their values.
     Copying,
-    /// As far as it knows. It stays so, and compares with others when it may have missed something.
+    /// As far as the replica knows, it has all values. It stays in this state, and runs
+    /// anti-entropy if it may have missed a write.
     Whole,
-    /// Another holder writes its values in another way.
+    /// Another replica uses a different codec or merge function.
     Disagrees { peer: String, terms: String },
-    /// The others may hold more than it.
+    /// A synchronized replica has a higher size limit, so its values may not fit here.
     TooSmall { peer: String, limit: u64 },
-    /// The mesh's loop has ended.
+    /// The event loop has stopped.
     Over,
 }
 
-/// The synchronisation state and statistics of a replicated namespace on this peer.
+/// The synchronization state and statistics of a replicated namespace on this peer.
 #[doc(alias = "HeldState")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicatedState {
-    /// Whether this replica is synchronised: as far as it knows, it has all values of the others.
+    /// Whether this replica is synchronized: as far as it knows, it has all values of the others.
     #[doc(alias = "is_synchronised")]
     pub is_whole: bool,
     /// The number of entries in memory. Expired entries may count for a few more seconds.
@@ -56,35 +57,39 @@ pub struct ReplicatedState {
     pub history_bytes: usize,
 }
 
-/// One held namespace.
+/// The state of one replica that its handles share with the event loop.
 #[derive(Debug)]
 pub(super) struct Space {
     pub(super) name: Namespace,
+    /// The names of the codec and merge function, which must match on all replicas.
     pub(super) terms: String,
-    /// Bytes of keys and values, with what each entry takes. Writers are refused beyond it.
+    /// The size limit in bytes, which counts keys, values and the overhead per entry. Local writes
+    /// that would exceed it are rejected.
     pub(super) limit: usize,
     pub(super) map: Map,
     pub(super) standing: watch::Sender<Standing>,
-    /// Other live peers that hold it.
+    /// The number of other live replicas.
     pub(super) holders: AtomicU64,
     /// Whether another replica may have values that this one missed, until anti-entropy has run.
     /// Relaxed: a reader outside the event loop first exchanges a message with it.
     pub(super) is_recovering: AtomicBool,
+    /// See [`ReplicatedState::conflicts`].
     pub(super) conflicts: AtomicU64,
+    /// See [`ReplicatedState::ignored`].
     pub(super) ignored: AtomicU64,
-    /// Whose shares this peer goes on with.
+    /// The shares that this peer's merged writes build on.
     pub(super) own: Mutex<Own>,
-    /// Whose records there are where no loop numbers them.
+    /// A random origin for the writes of a standalone mesh, which has no stream.
     pub(super) alone_as: Origin,
-    /// The last number given, where there is no loop to number writes.
+    /// The version of the last write in a standalone mesh, which is also its sequence number.
     pub(super) alone: Mutex<u64>,
-    /// Held while a snapshot is written.
+    /// Locked while a snapshot is written.
     pub(super) saving: Mutex<()>,
-    /// What a snapshot knew, until the loop takes it up.
+    /// The causal state read from a snapshot, until the event loop takes it.
     pub(super) restored: Mutex<Noted>,
-    /// What they reflect of other regions, until the loop takes it up.
+    /// Causal states from anti-entropy with other regions, until the event loop merges them.
     pub(super) learned: Mutex<Vec<Noted>>,
-    /// Who wants to know what the values reflect.
+    /// Pending requests for the causal state, which the event loop owns.
     pub(super) asking: Mutex<Vec<oneshot::Sender<Noted>>>,
 }
 
@@ -111,7 +116,7 @@ impl Space {
     }
 }
 
-/// What its handles hold together: with the last of them the process holds it no more.
+/// Keeps a replica open. All handles share one guard, and dropping it closes the replica.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) space: Arc<Space>,
@@ -119,7 +124,7 @@ pub(super) struct Opened {
 }
 
 impl Opened {
-    /// Has the loop look at all of them.
+    /// Makes the event loop revisit all open replicas on its next iteration.
     pub(super) fn touch(&self) {
         self.spaces.touch();
     }
@@ -128,7 +133,7 @@ impl Opened {
 impl Drop for Opened {
     fn drop(&mut self) {
         let mut table = self.spaces.table();
-        // Another may have taken its place.
+        // The namespace may already have been reopened with a new guard.
         if table.opened.get(&self.space.name).is_some_and(|opened| opened.strong_count() == 0) {
             table.opened.remove(&self.space.name);
         }
@@ -137,19 +142,20 @@ impl Drop for Opened {
     }
 }
 
-/// The namespaces by name, and whether the loop has ended that would look after them.
+/// The open replicas by namespace, and whether the event loop has stopped.
 #[derive(Debug, Default)]
 struct Table {
     opened: BTreeMap<Namespace, Weak<Opened>>,
     is_over: bool,
 }
 
-/// The held namespaces of a process.
+/// The table of a mesh's open replicas.
 #[derive(Debug)]
 pub(crate) struct Spaces {
     registry: Arc<Registry>,
     table: Mutex<Table>,
-    /// Rises with each that comes or goes, so that the loop needs no lock to know.
+    /// Incremented when a replica is opened, closed or touched, so that the event loop can detect
+    /// changes without locking.
     changes: AtomicU64,
 }
 
@@ -167,7 +173,7 @@ impl Spaces {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The one of this name, or a new one as `make` makes it.
+    /// Returns the open replica of a namespace, or opens the one that `create` returns.
     pub(super) fn open(
         self: &Arc<Self>,
         name: &Namespace,
@@ -187,13 +193,14 @@ impl Spaces {
         opened
     }
 
-    /// The one of this name, if it is held.
+    /// Returns the replica of a namespace, if it is open.
     #[cfg(feature = "regions")]
     pub(super) fn opened(&self, name: &str) -> Option<Arc<Opened>> {
         self.table().opened.get(name).and_then(Weak::upgrade)
     }
 
-    /// The loop has ended: nothing is kept up to date any more, and nobody answers.
+    /// Marks all current and future replicas as stopped, and fails pending requests for their
+    /// causal state. Called when the event loop ends.
     pub(super) fn end(&self) {
         self.table().is_over = true;
         for space in self.all() {
@@ -210,19 +217,20 @@ impl Spaces {
         self.changes.load(Acquire)
     }
 
-    /// Returns whether a synchronised replica of one of `names` may have missed values.
+    /// Returns whether a synchronized replica of one of `names` may have missed values.
     pub(super) fn any_recovering(&self, names: &BTreeSet<&str>) -> bool {
         let is_recovering = |space: &Space| space.is_whole() && space.is_recovering.load(Relaxed);
         self.all().iter().any(|space| names.contains(space.name.as_str()) && is_recovering(space))
     }
 
-    /// How each of them stands.
+    /// Returns the name and state of each open replica.
     pub(crate) fn states(&self) -> Vec<(String, ReplicatedState)> {
         self.all().iter().map(|space| (space.name.to_string(), space.state())).collect()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Space>> {
-        // The last handle may go meanwhile, and takes the lock then.
+        // Release the lock before dropping the guards. If the last handle is dropped concurrently,
+        // the guard's destructor runs here and takes the lock.
         let opened: Vec<_> = self.table().opened.values().filter_map(Weak::upgrade).collect();
         opened.iter().map(|opened| Arc::clone(&opened.space)).collect()
     }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use super::namespace::Spaces;
 use crate::rpc::{REACHED, YOURSELF};
 
-/// The request lists namespaces, separated by spaces. The response is [`REACHED`] unless a replica
-/// of one of them may lack values. Peers of `b31bfee` have no such handler.
+/// The request lists namespaces, separated by spaces. The response is [`CONFIRMED`] unless a
+/// replica of one of them may lack values. Peers of release `b31bfee` have no such handler.
 const NAME: &str = "weft.replicas";
 
-/// Registers the responder.
+/// Registers the request handler.
 pub(super) fn serve(spaces: &Arc<Spaces>) {
     // A strong reference would form a cycle through the registry.
     let weak = Arc::downgrade(spaces);

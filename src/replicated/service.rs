@@ -1,8 +1,8 @@
 //! Event-loop state of all replicated namespaces in a process.
 //!
-//! Applies local writes, remote records and messages from other replicas to each namespace's map,
-//! which any thread can read. A local write is applied once it has a sequence number, like a remote
-//! one, and its writer is notified afterwards.
+//! Applies local writes, remote records and messages from other replicas to each namespace's
+//! storage, which any thread can read. A local write is applied once it has a sequence number, like
+//! a remote one, and its writer is notified afterwards.
 //!
 //! An iteration of the event loop visits only the namespaces that have a record, a message or a
 //! timer, so its cost does not depend on how many are open.
@@ -29,65 +29,68 @@ use super::replica::{Delivery, Holding};
 use crate::publish::{Change, Changed, Outgoing};
 use crate::registry::{Invalidation, Registry};
 
-/// A write that is published, and has no number yet.
+/// A write that is published but has no sequence number yet.
 struct Write {
     change: Arc<Change>,
     hash: u64,
     clears: bool,
-    /// Bytes that it will take.
+    /// The bytes that the write will add to the namespace.
     bytes: usize,
-    /// Its text, if that was too long for one record.
+    /// The complete text, if the write was fragmented.
     text: Option<Box<[u8]>>,
 }
 
-/// A record that travels in pieces.
+/// A write that is too large for one record and is being published in fragments.
 struct Long {
     record: Outgoing,
     write: Write,
-    /// The stream that its pieces are in, the text's number there, and the next piece.
+    /// The stream that the fragments are published in.
     origin: Origin,
+    /// The ID of the text within that stream.
     number: u32,
     at: usize,
 }
 
-/// Pieces that are published in one turn, beside all other records.
+/// The most fragments that one event loop iteration publishes, in addition to other records.
 const PIECES_PER_TURN: usize = 4;
-/// Long records that are under way. While there are so many, no more records are taken.
+/// The most fragmented writes in progress. At this limit, the event loop stops taking ordinary
+/// records from the publish queue.
 const LONG_MAX: usize = 16;
 /// How long after a repair or a suspension arriving records may be old.
 const CATCHING_UP_FOR: Duration = Duration::from_secs(1);
 /// A longer interval between two iterations of the event loop means that it was suspended.
 const SUSPENDED_AFTER: Duration = Duration::from_secs(1);
 
-/// What became of a write that was taken from the publish queue.
+/// The outcome of publishing a write from the publish queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Published {
-    /// It was refused, and gets no sequence number.
+    /// The write was rejected, and gets no sequence number.
     Nothing,
-    /// It gets one sequence number.
+    /// The write gets one sequence number.
     Record,
-    /// [`Holder::publish_pieces`] publishes it later, with a sequence number for each fragment.
+    /// [`ReplicaService::publish_fragments`] publishes the write later, with a sequence number for
+    /// each fragment.
     Fragments,
 }
 
-/// What a peer holds.
+/// Drives all open replicas of a peer from the event loop.
 pub(crate) struct Holder {
     spaces: Arc<Spaces>,
-    /// What the loop has seen of the changes among them.
+    /// The table's change count when the event loop last read it.
     known: u64,
     holdings: BTreeMap<Namespace, Holding>,
     /// When each replica is due.
     schedule: BTreeSet<(Instant, Namespace)>,
-    /// Namespaces whose caches have keys to drop.
+    /// Namespaces whose caches have keys to invalidate.
     changed: BTreeSet<Namespace>,
     /// Namespaces that anti-entropy has changed without a record for watchers.
     unannounced: Vec<Namespace>,
     contiguous: Contiguous,
     last_turn: Instant,
     catching_up_until: Instant,
-    /// Writes that are published and have no numbers yet.
+    /// Writes that are published but have no sequence number yet, in publishing order.
     writing: VecDeque<Write>,
-    /// Records whose texts are too long for one, and what of them is not published yet.
+    /// Large writes that still have fragments to publish.
     long: VecDeque<Long>,
     longs: u32,
     #[cfg(feature = "planted")]
@@ -137,7 +140,10 @@ impl Holder {
         });
         for (name, space) in spaces {
             let holding = self.holdings.entry(name).or_insert_with_key(|name| {
-                #[cfg_attr(not(feature = "planted"), expect(unused_mut, reason = "planted below"))]
+                #[cfg_attr(
+                    not(feature = "planted"),
+                    expect(unused_mut, reason = "mutated to inject bugs")
+                )]
                 let mut holding = Holding::new(space, node, &self.contiguous, now);
                 #[cfg(feature = "planted")]
                 holding.plant(self.planted, node);
@@ -160,12 +166,12 @@ impl Holder {
         self.show(registry);
     }
 
-    /// When the next timer is due.
+    /// Returns when the next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.schedule.first().map(|&(at, _)| at)
     }
 
-    /// Whether no namespace is open and no write is in flight.
+    /// Returns whether no namespace is open and no write is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.holdings.is_empty() && self.writing.is_empty()
     }
@@ -175,19 +181,19 @@ impl Holder {
         take(&mut self.unannounced)
     }
 
-    /// Whether a long record is published in part.
+    /// Returns whether a large write still has fragments to publish.
     pub(crate) fn is_publishing(&self) -> bool {
         !self.long.is_empty()
     }
 
-    /// Whether more records can be taken.
+    /// Returns whether the service can accept another write.
     pub(crate) fn has_room(&self) -> bool {
         self.long.len() < LONG_MAX
     }
 
     /// Publishes further fragments of large writes. Other records may come between them.
     ///
-    /// Calls `published` for each fragment, with whether it is the last one of its write.
+    /// Calls `on_fragment` for each fragment, with whether it is the last one of its write.
     pub(crate) fn publish_pieces(
         &mut self,
         node: &mut Node,
@@ -200,7 +206,7 @@ impl Holder {
                 return;
             }
             if long.origin != node.origin() {
-                // What is in another stream belongs to no text here.
+                // Fragments from different streams cannot be reassembled, so start over.
                 (long.origin, long.at) = (node.origin(), 0);
             }
             let text = long.record.text.as_deref().unwrap_or_default();
@@ -238,8 +244,8 @@ impl Holder {
         Published::Record
     }
 
-    /// Checks a local write and gives it a version. The writer learns of a refusal through
-    /// `change`, or by its being dropped.
+    /// Checks a local write and gives it a version. The writer learns of a rejection through
+    /// `change`, or because `change` is dropped.
     fn accept(
         &mut self,
         node: &Node,
@@ -317,14 +323,14 @@ impl Holder {
                     }
                 }
             });
-            // The namespace was closed meanwhile.
+            // Any writes that remain belong to a namespace that has been closed.
             done.extend(writes.into_iter().map(|(_, write)| write.change));
         });
         self.show(registry);
         done.iter().for_each(|change| change.tell(Changed::Done));
     }
 
-    /// Applies the records of other peers. The caller then drops their keys from the caches.
+    /// Applies the records of other peers. The caller then invalidates their keys in the caches.
     pub(crate) fn applied(&mut self, node: &Node, arrivals: &[Arrival], now: Now) {
         for arrival in arrivals {
             let is_past = node.is_past(arrival.origin, arrival.first);
@@ -437,7 +443,7 @@ impl Holder {
         }
     }
 
-    /// The loop is over: nobody is told of anything any more.
+    /// Stops all replicas and fails the writes in flight. Called when the event loop ends.
     pub(crate) fn end(&mut self) {
         self.writing.clear();
         self.long.clear();
@@ -446,7 +452,7 @@ impl Holder {
         self.schedule.clear();
     }
 
-    /// Has the caches in front of the values drop what has changed.
+    /// Invalidates the changed keys in the caches of decoded values.
     fn show(&mut self, registry: &Registry) {
         while let Some(name) = self.changed.pop_first() {
             let Some(holding) = self.holdings.get_mut(&name) else { continue };

@@ -172,11 +172,11 @@ impl Snapshot {
     }
 }
 
-/// The first block of a file. It ends with the names of the codec and merge function, the *terms*.
+/// The first block of a file. It ends with the schema: the names of the codec and merge function.
 struct Header {
     /// Wall-clock time.
     saved_at: Duration,
-    /// The greatest version that the replica knew.
+    /// The highest version that the replica knew.
     greatest: u64,
     /// The version of the last `clear`.
     cleared: u64,
@@ -192,7 +192,7 @@ impl Header {
         block
     }
 
-    /// Fails if the file was written with other `terms`.
+    /// Fails if the file was written with a different `schema`.
     fn decode(block: &[u8], terms: &str) -> io::Result<Self> {
         let mut reader = Reader::new(block.strip_prefix(&[HEADER]).ok_or_else(|| corrupt(()))?);
         let mut number = || reader.u64().map_err(corrupt);
@@ -208,9 +208,10 @@ impl Header {
     }
 }
 
-/// Reads a file of [`Snapshot::write_to`] into an empty map. A missing file restores nothing.
+/// Reads a file written by [`Snapshot::write_to`] into empty storage. A missing file restores
+/// nothing.
 ///
-/// The caller must discard the map after an error.
+/// The caller must discard the storage after an error.
 pub(super) fn restore(
     path: &Path,
     (hasher, owner): (&KeyHasher, &Owner),

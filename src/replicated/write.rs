@@ -29,7 +29,7 @@ use crate::publish::{
 use crate::registry::{Invalidation, Registry};
 use crate::types::{PublishError, check_tag};
 
-/// What handles and writes need of a namespace, whatever its values are.
+/// The part of a handle that does not depend on the value type.
 pub(super) struct Place {
     pub(super) opened: Arc<Opened>,
     pub(super) publisher: Publisher,
@@ -45,12 +45,12 @@ impl Place {
         &self.opened.space
     }
 
-    /// The values; not in a fork of the process, where a lock may be held for ever.
+    /// Returns the storage. Fails in a forked child process, where its locks may never be released.
     pub(super) fn map(&self) -> Result<&Map, ReplicatedError> {
         if self.publisher.is_here() { Ok(&self.space().map) } else { Err(ReplicatedError::Over) }
     }
 
-    /// What the values reflect.
+    /// Returns the replica's causal state, which the event loop owns.
     pub(super) async fn noted(&self) -> Result<Noted, ReplicatedError> {
         self.map()?;
         let space = self.space();
@@ -60,7 +60,7 @@ impl Place {
         }
         let (asks, noted) = oneshot::channel();
         space.asking.lock().unwrap_or_else(PoisonError::into_inner).push(asks);
-        // After that: a loop that ends meanwhile lets go of all who ask.
+        // Check after registering the request. If the event loop stops later, it drops the request.
         if *space.standing.borrow() == Standing::Over {
             return Err(ReplicatedError::Over);
         }
@@ -69,7 +69,7 @@ impl Place {
         woken(noted).await.map_err(|_| ReplicatedError::Over)
     }
 
-    /// They reflect this too.
+    /// Has the event loop merge `state` into the replica's causal state.
     #[cfg(feature = "regions")]
     pub(super) fn learn(&self, noted: Noted) {
         self.space().learned.lock().unwrap_or_else(PoisonError::into_inner).push(noted);
@@ -77,16 +77,18 @@ impl Place {
         self.publisher.wake();
     }
 
-    /// Has readers forget a key, or all: a mesh of one has no loop for that.
+    /// Invalidates the cache of decoded values. A standalone mesh has no event loop to do that.
     fn forget(&self, dropped: Invalidation<'_>) {
         if let Some(cache) = self.registry.cache_named(self.space().name.as_str()) {
             cache.apply(dropped);
         }
     }
 
-    /// Publishes a write, held under `hash`, and waits until it shows here. Returns whether it happened: false if
-    /// there was something else than was expected. `expects` also says whether the write keeps the
-    /// deadline of the expected value.
+    /// Publishes a write to the entries with `hash`, and waits until it is visible locally. Returns
+    /// `false` if the precondition `expects` did not hold.
+    ///
+    /// The flag paired with `expects` is whether the write keeps the deadline of the expected
+    /// value. `acks` is the number of acknowledgements to wait for and their timeout.
     async fn write(
         &self,
         hash: u64,
@@ -149,7 +151,7 @@ impl Place {
     }
 }
 
-/// What a write does.
+/// The operation that a write performs.
 pub(super) enum What<'a> {
     Set(Vec<u8>),
     Delete,
@@ -157,22 +159,24 @@ pub(super) enum What<'a> {
     Shares(Shares<'a>),
 }
 
-/// A write of shares: it depends on those that are there, and is made anew when they have changed meanwhile.
+/// A write of shares. It is computed from the current shares, and recomputed if they change before
+/// it is published.
 pub(super) struct Shares<'a> {
-    /// Those of this field; of all, if there is none.
+    /// The field whose shares are written, or `None` for all fields.
     pub(super) field: Option<Vec<u8>>,
     pub(super) make: Box<Make<'a>>,
 }
 
 impl<'a> Shares<'a> {
-    /// Of keys without fields.
+    /// Returns a write to a key without fields.
     pub(super) fn new(
         make: impl Fn(&[Entry], &Own) -> Result<Made, ReplicatedError> + Send + Sync + 'a,
     ) -> Self {
         Self { field: Some(Vec::new()), make: Box::new(make) }
     }
 
-    /// This, or nothing, in the place of all that is there.
+    /// Returns a write that replaces all current shares with `value`, or deletes them if it is
+    /// `None`.
     pub(super) fn instead_of_all(value: Option<Vec<u8>>) -> Self {
         Self::new(move |there, _| {
             Ok(Made { value: value.clone(), replaced: there.to_vec(), is_merged: false })
@@ -180,21 +184,22 @@ impl<'a> Shares<'a> {
     }
 }
 
-/// From the shares that are there, and which of them are the writer's.
+/// Computes an update from the current shares and the set of shares that belong to this writer.
 type Make<'a> = dyn Fn(&[Entry], &Own) -> Result<Made, ReplicatedError> + Send + Sync + 'a;
 
-/// What takes the place of which shares.
+/// A new share, and the shares that it supersedes.
 pub(super) struct Made {
-    /// Nothing, if there is none.
+    /// The encoded share, or `None` for a removal.
     pub(super) value: Option<Vec<u8>>,
     pub(super) replaced: Vec<Entry>,
-    /// It lives for as long as what is there, and has the tags of what it replaces, unless the caller says otherwise.
+    /// Whether the share inherits the current deadline and the tags of the shares that it
+    /// supersedes, unless the caller sets them.
     pub(super) is_merged: bool,
 }
 
-/// Unless the caller says otherwise.
+/// The default for [`ReplicatedWrite::timeout`].
 const COPIES_PATIENCE: Duration = Duration::from_secs(30);
-/// Ranges of shares that one record takes away.
+/// The most ranges of shares that one record removes.
 const REMOVED_MAX: usize = 1_024;
 const _: () = assert!(REMOVED_MAX * RecordRanges::RANGE_BYTES < u16::MAX as usize);
 
@@ -222,9 +227,10 @@ pub struct ReplicatedWrite<'a> {
     place: &'a Place,
     key: Box<[u8]>,
     lives: Option<Duration>,
-    /// Whether `lives` is what remains of the current value's time to live.
+    /// Whether `ttl` is what remains of the current value's time to live.
     keeps_deadline: bool,
     tags: Vec<Box<[u8]>>,
+    /// The number of acknowledgements to wait for, and their timeout.
     copies: (usize, Duration),
     what: Result<What<'a>, ReplicatedError>,
     expects: Option<Expected>,
@@ -259,7 +265,7 @@ impl<'a> ReplicatedWrite<'a> {
         self
     }
 
-    /// Also waits until `holders` other replicas have the write.
+    /// Also waits until `replicas` other replicas have the write.
     ///
     /// The write then survives as long as one of them runs. Only current replicas are asked. Fails
     /// with [`ReplicatedError::TooFewHolders`] if there are not enough of them, and with
@@ -277,7 +283,7 @@ impl<'a> ReplicatedWrite<'a> {
         self
     }
 
-    /// With the time that these have left, and with their tags.
+    /// Copies the remaining time to live and the tags of `entries`.
     pub(super) fn like(mut self, entries: &[Entry]) -> Self {
         let ends = entries.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);
         let left = ends.map(|ends| ends.saturating_sub(self.place.now()));
@@ -287,13 +293,13 @@ impl<'a> ReplicatedWrite<'a> {
         self
     }
 
-    /// Only if this is there still.
+    /// Makes the write conditional on the key's entries being unchanged.
     pub(super) const fn expecting(mut self, expected: Expected) -> Self {
         self.expects = Some(expected);
         self
     }
 
-    /// Returns whether it happened: false if there was something else than was expected.
+    /// Performs the write. Returns `false` if its precondition did not hold.
     pub(super) async fn run(self) -> Result<bool, ReplicatedError> {
         let Self { place, key, lives, keeps_deadline, tags, copies, what, expects } = self;
         let terms = ((expects, keeps_deadline), copies);
@@ -319,8 +325,8 @@ impl<'a> ReplicatedWrite<'a> {
             let there = place.map()?.all(hashes, &key, now);
             let made = make(&there, &own)?;
             let replaced = records_of(&made.replaced);
-            // Beside a value there is room for so many. The others go after it: for a moment readers see too much, and
-            // never too little.
+            // Only a limited number of ranges fit in the record with the value. The rest are
+            // removed afterwards, so readers may briefly see too many shares, but never too few.
             let beside = made.value.as_ref().map_or(0, |_| replaced.len().min(REMOVED_MAX));
             let (beside, rest) = replaced.split_at(beside);
             let mut expected = expects;
@@ -362,8 +368,8 @@ impl<'a> ReplicatedWrite<'a> {
 }
 
 impl Made {
-    /// For how many milliseconds it lives, whether that is what is left of the time of others, and its tags. `given` is
-    /// what the caller says of both.
+    /// Returns the share's time to live in milliseconds, whether that keeps the current deadline,
+    /// and its encoded tags. `overrides` is the time to live and the tags that the caller set.
     fn terms(
         &self,
         there: &[Entry],
@@ -383,14 +389,14 @@ impl Made {
 }
 
 fn own_tags(bytes: &[u8]) -> Tags<'_> {
-    Tags::read(bytes).expect("invariant: just written")
+    Tags::read(bytes).expect("invariant: the tags were just encoded")
 }
 
 fn own_ranges(bytes: &[u8]) -> RecordRanges<'_> {
-    RecordRanges::read(bytes).expect("invariant: just written")
+    RecordRanges::read(bytes).expect("invariant: the ranges were just encoded")
 }
 
-/// Tags as they travel.
+/// Validates and encodes tags.
 fn tags_bytes(tags: &[Box<[u8]>]) -> Result<Vec<u8>, PublishError> {
     if tags.len() > TAGS_MAX {
         return Err(PublishError::TooManyTags { tags: tags.len(), max: TAGS_MAX });
@@ -422,7 +428,7 @@ impl fmt::Debug for ReplicatedWrite<'_> {
     }
 }
 
-/// The way of a record into the publish queue.
+/// A call that pushes one record onto the publish queue.
 struct Queueing<'a> {
     publisher: &'a Publisher,
     record: Option<Outgoing>,
@@ -457,7 +463,7 @@ fn alone(
     now: u64,
 ) -> Changed {
     let mut last = space.alone.lock().unwrap_or_else(PoisonError::into_inner);
-    let record = ValueRecord::read(text).expect("invariant: the caller's own text");
+    let record = ValueRecord::read(text).expect("invariant: the caller just encoded the record");
     let ValueRecord { key, change, .. } = record;
     if expects.is_some_and(|expected| !expected.holds(&space.map, key, now)) {
         return Changed::Conflict;
@@ -477,7 +483,8 @@ fn alone(
     match change {
         ValueChange::Clear => space.map.clear(version),
         ValueChange::Set { lives_ms, tags, value } => {
-            let _ = space.map.put(entry(tags, value, expiry::deadline(now, lives_ms))); // it is the newest
+            // This write has the highest version, so it cannot lose.
+            let _ = space.map.put(entry(tags, value, expiry::deadline(now, lives_ms)));
         }
         ValueChange::Delete => {
             let _ = space.map.put(entry(Tags::default(), &[], NEVER).gone(gone_until(now)));
@@ -491,11 +498,12 @@ fn alone(
 }
 
 impl Expected {
-    /// These entries, which are all with these hashes.
+    /// Returns the precondition that `entries` are still the key's only entries in the hash range.
     pub(super) fn of(hashes: (u64, u64), entries: &[Entry]) -> Self {
         Self { hashes, print: print_of(entries) }
     }
 
+    /// Returns whether the precondition is met.
     pub(super) fn holds(&self, map: &Map, key: &[u8], now: u64) -> bool {
         print_of(&map.all(self.hashes, key, now)) == self.print
     }

@@ -20,51 +20,59 @@ use crate::replicated::entry::{Entry, is_same_value};
 use crate::replicated::message::{Answers, HASHES_MAX, PRINTS, Says, take_entries};
 use crate::replicated::storage::{LEAVES, Map, hashes_of, leaf_of};
 
-/// How long to wait for an answer at first, beside the round trip. It doubles with each try.
+/// The initial response timeout, in addition to an allowance for the round-trip time. The timeout
+/// doubles with each retry.
 const PATIENCE_MIN: Duration = Duration::from_millis(20);
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
-/// Questions in a row without an answer, after which another holder is asked.
+/// The number of consecutive unanswered requests after which the round is abandoned, so that
+/// another replica can be tried.
 const TRIES_MAX: u32 = 12;
-/// Values of one hash that have arrived in part take at least so much, and as much as the namespace may hold. Beyond it
-/// the last of them begin anew.
+/// The memory limit for fragment reassembly is the larger of this and the namespace's size limit.
+/// Beyond it, the buffers with the highest hashes are dropped and fetched again later.
 const PARTS_BYTES_LEAST: usize = 8 << 20;
-/// How often fingerprints that differ are compared again, in a round that expects no difference.
+/// How often differing fingerprints are compared again, in a round that expects no difference.
 const RECHECKS_MAX: u32 = 3;
-/// Requests whose send time is remembered. A response to an older one counts as late.
+/// The number of requests whose send time is remembered. A response to an older one counts as late.
 const ASKED_KEPT: usize = 16;
 
-/// What is asked next.
+/// The stage of a round, which determines the next request.
 #[derive(Debug)]
 enum Stage {
-    /// What the other has seen, from one record on.
+    /// Fetching the remote causal context, continuing after the given record.
     Seen(Option<Dot>),
-    /// The prints of the groups of leaves; then those of the leaves in groups that differ, a bit for each.
+    /// Fetching the group fingerprints (`None`), and then the leaf fingerprints of the groups that
+    /// differ (a bitmap of those still outstanding).
     Prints(Option<u64>),
-    /// What is there with the first hashes that are not dealt with.
+    /// Fetching the entries in the lowest hash ranges that are not yet covered.
     Values,
 }
 
-/// Values of one hash that don't fit a packet, as far as they have arrived.
+/// Reassembly buffer for the entries with one hash, if they do not fit in a packet.
 #[derive(Debug)]
 struct Parts {
     print: u64,
     bytes: Vec<u8>,
+    /// The byte offsets that have arrived.
     arrived: RangeSet,
-    /// When the first fragment arrived, which has the remaining time to live.
+    /// The arrival time of the first fragment, which contains the remaining time to live.
     began: Instant,
 }
 
+/// The requester's state for one anti-entropy round.
 #[derive(Debug)]
 pub(in crate::replicated) struct Round {
     pub(in crate::replicated) with: Origin,
     pub(in crate::replicated) number: u32,
-    /// Something may have been missed since it began: another is due when it is over.
+    /// Whether this replica may have missed a write since the round began, so that another round
+    /// must follow.
     pub(in crate::replicated) is_outdated: bool,
-    /// Of the other's holding, once it has told: what it has seen says nothing of a later one.
+    /// The responder's instance, once known. Its causal context is not valid for a later instance.
     life: Option<u32>,
-    /// What the other had seen before it told of its values.
+    /// The causal context that the responder reported before listing its entries.
     pub(in crate::replicated) shown: Seen,
     stage: Stage,
+    /// The hash ranges that are done, because their fingerprints matched or their entries were
+    /// merged.
     covered: RangeSet,
     /// The hashes that a partial round fetches. A full round has none.
     scope: Option<RangeSet>,
@@ -72,24 +80,29 @@ pub(in crate::replicated) struct Round {
     rechecks: u32,
     /// How many leaves were covered when the current comparison began, unless it is the first.
     covered_before: Option<u64>,
-    /// When the latest requests for values were sent, the newest first.
+    /// The send times of the latest entries requests, newest first.
     asked: VecDeque<Instant>,
-    /// By their hashes.
+    /// Incomplete fragmented transfers, by hash.
     parts: BTreeMap<u64, Parts>,
     parts_bytes_max: usize,
     asked_at: Instant,
     patience: Duration,
+    /// The number of requests sent since the round last made progress.
     tries: u32,
-    /// The number of the last question for values, and whether anything new came since.
+    /// The ID of the latest entries request.
     question: u32,
+    /// Whether any new data has arrived since the latest entries request.
     has_news: bool,
 }
 
-/// The print of a leaf, or of a group of them, for one round: two that differ and look alike do so once.
+/// Returns the leaf fingerprints of `group`, or the group fingerprints if it is `None`, as sent on
+/// the wire.
+///
+/// They are salted with the round number, so a collision hides a difference for one round only.
 pub(in crate::replicated) fn prints(map: &Map, round: u32, group: Option<u8>) -> Vec<u32> {
     let of_group = |group| map.prints(group).into_iter().fold(0, |all, leaf| mix(all ^ leaf));
     let prints = group.map_or_else(|| std::array::from_fn(of_group), |at| map.prints(at.into()));
-    // Truncation: half of a hash will do.
+    // Truncation is intended: 32 bits are enough.
     prints.into_iter().map(|print| mix(print ^ u64::from(round)) as u32).collect()
 }
 
@@ -124,7 +137,7 @@ impl Round {
         }
     }
 
-    /// Fetches only these hashes, whether or not their fingerprints differ.
+    /// Restricts the round to these hashes, and fetches them without comparing fingerprints.
     pub(in crate::replicated) fn only(self, scope: RangeSet) -> Self {
         Self { scope: Some(scope), ..self }
     }
@@ -137,12 +150,12 @@ impl Round {
         Self { rechecks: RECHECKS_MAX, ..self }
     }
 
-    /// Whether the fingerprints that differed are compared again.
+    /// Returns whether the round is comparing differing fingerprints again.
     pub(in crate::replicated) const fn is_rechecking(&self) -> bool {
         matches!(self.stage, Stage::Prints(_)) && self.covered_before.is_some()
     }
 
-    /// Returns how long ago the request for values that `answers` responds to was sent.
+    /// Returns how long ago the entries request that `header` refers to was sent.
     ///
     /// The timeout follows twice that time. Otherwise a busy replica would be asked for every
     /// range several times, and become busier still.
@@ -154,18 +167,21 @@ impl Round {
         elapsed
     }
 
-    /// Whether what the other had seen of these hashes is reflected here already.
+    /// Returns whether this round has already merged the effect of record `dot` on `hash`.
     pub(in crate::replicated) fn reflects(&self, hash: u64, dot: Dot) -> bool {
         self.covered.contains(hash) && self.shown.contains(dot)
     }
 
-    /// When the question is to be repeated.
+    /// Returns when the current request times out.
     pub(in crate::replicated) fn deadline(&self) -> Instant {
         let patience = self.patience * 2_u32.saturating_pow(self.tries.saturating_sub(1).min(8));
         self.asked_at + patience.min(PATIENCE_MAX)
     }
 
-    /// The next question; none when all is dealt with, or the other does not answer, which `false` tells.
+    /// Returns the next request.
+    ///
+    /// Returns `Err(true)` if the round is complete, and `Err(false)` if the responder has stopped
+    /// responding.
     pub(in crate::replicated) fn ask(
         &mut self,
         now: Instant,
@@ -204,25 +220,25 @@ impl Round {
                 let (question, small) = (self.question, self.tries > 1);
                 let parts = self.parts.get(&hashes[0].0);
                 let missing = parts.and_then(|parts| parts.arrived.gaps(0, u64::MAX).next());
-                // Truncation: a fraction of what 32 bits hold.
+                // The cast is lossless, because a transfer is far smaller than 4 GiB.
                 let offset = missing.map_or(0, |(first, _)| first as u32);
                 Ok(Says::AskValues { round, life, question, small, offset, hashes })
             }
         }
     }
 
-    /// Whether all is dealt with.
+    /// Returns whether all hashes are covered.
     #[cfg(feature = "regions")]
     pub(in crate::replicated) fn is_done(&self) -> bool {
         self.takes_values() && self.covered.gaps(0, u64::MAX).next().is_none()
     }
 
-    /// Whether an answer is of the holding that answered first.
+    /// Returns whether `instance` matches the first response, or records it if this is the first.
     pub(in crate::replicated) fn is_of(&mut self, life: u32) -> bool {
         *self.life.get_or_insert(life) == life
     }
 
-    /// What the other has seen; returns whether to go on asking.
+    /// Handles a causal context response. Returns whether to send the next request.
     pub(in crate::replicated) fn seen(&mut self, ranges: Vec<RecordRange>, is_last: bool) -> bool {
         let Stage::Seen(after) = &mut self.stage else { return false };
         let last = ranges.last().map(|&(origin, lo, _)| Dot { origin, seq: lo });
@@ -232,13 +248,14 @@ impl Round {
         } else if last > *after {
             *after = last;
         } else {
-            return false; // told once more
+            return false; // a duplicate response
         }
         self.tries = 0;
         true
     }
 
-    /// Prints of the other's leaves. Returns whether to go on asking: when those that were asked for are all there.
+    /// Handles a fingerprint response. Returns whether to send the next request, which is the case
+    /// once all requested fingerprints have arrived.
     pub(in crate::replicated) fn prints(
         &mut self,
         group: Option<u8>,
@@ -291,24 +308,26 @@ impl Round {
         self.stage = Stage::Prints(Some(differing.fold(0, |groups, group| groups | 1 << group)));
     }
 
-    /// Whether the other's values can be taken: only when all that it had seen is known.
+    /// Returns whether remote entries can be merged, which requires the complete remote causal
+    /// context.
     pub(in crate::replicated) const fn takes_values(&self) -> bool {
         matches!(self.stage, Stage::Values)
     }
 
-    /// These hashes are dealt with.
+    /// Marks a hash range as done.
     pub(in crate::replicated) fn cover(&mut self, (lo, hi): (u64, u64)) {
         self.covered.insert(lo, hi);
         (self.tries, self.has_news) = (0, true);
     }
 
-    /// Whether to ask for more at once. Where an answer brought nothing new, or was to an earlier question, the
-    /// next one waits until it is due.
+    /// Returns whether to send the next request immediately. After a response that brought nothing
+    /// new or belongs to an earlier request, the round waits for the timeout instead.
     pub(in crate::replicated) const fn goes_on(&self, answers: Answers) -> bool {
         answers.is_last && answers.question == self.question && self.has_news
     }
 
-    /// A part of the values of one hash. Returns them when all have arrived.
+    /// Handles a fragment of the entries with one hash. Returns the entries once all fragments have
+    /// arrived.
     pub(in crate::replicated) fn part(
         &mut self,
         (hash, print): (u64, u64),

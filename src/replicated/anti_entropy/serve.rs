@@ -1,4 +1,4 @@
-//! The responding side of anti-entropy: serves a replica's contents in packet-sized parts.
+//! The responding side of anti-entropy: serves a replica's contents in packet-sized messages.
 
 use weft_proto::wire::value::RecordRanges;
 
@@ -11,13 +11,13 @@ use crate::replicated::message::{
 use crate::replicated::namespace::Space;
 use crate::replicated::storage::Map;
 
-/// Bytes of values in one answer: with what a system takes for each packet they fit half the receive buffer of a
-/// default Linux.
+/// The size limit of the entries in one response. Including the kernel's overhead per packet, a
+/// response fits in half of Linux's default receive buffer.
 pub(in crate::replicated) const ANSWER_BYTES: usize = 64 * 1024;
-/// What a part says before its bytes, beside the name of the namespace.
+/// The size of a fragment message, excluding its data and the namespace name.
 const PART_HEAD_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8 + 4 + 4;
 
-/// Which records the values reflect, behind `after`: as many ranges as so many bytes hold.
+/// Returns a causal context response with the ranges following `after` that fit in `bytes_max`.
 pub(in crate::replicated) fn seen(
     seen: &Seen,
     (round, life): (u32, u32),
@@ -32,7 +32,7 @@ pub(in crate::replicated) fn seen(
     Says::Seen { round, life, greatest, cleared, is_last, ranges }
 }
 
-/// The prints of the leaves in these groups, or of the groups: see [`Says::AskPrints`].
+/// Returns the responses to a [`Message::FingerprintRequest`], one per group.
 pub(in crate::replicated) fn prints(map: &Map, round: u32, groups: u64) -> Vec<Says> {
     let of_groups = (0..PRINTS as u8).filter(|group| groups & 1 << group != 0).map(Some);
     let all = of_groups.chain((groups == 0).then_some(None));
@@ -40,8 +40,11 @@ pub(in crate::replicated) fn prints(map: &Map, round: u32, groups: u64) -> Vec<S
         .collect()
 }
 
-/// What is there with hashes in these ranges, or with the first of them; of the first hash, where that comes in parts,
-/// from an offset on. In messages of at most `room` bytes, until there are `most`.
+/// Returns the messages of an entries response for the ranges in `hashes`.
+///
+/// Each message has at most `packet_bytes`. The response ends once it has `budget` bytes of
+/// entries, so it may cover only the lowest hashes. If the first hash is sent in fragments, they
+/// start at `offset`.
 pub(in crate::replicated) fn values(
     space: &Space,
     (round, question): (u32, u32),
@@ -63,8 +66,8 @@ pub(in crate::replicated) fn values(
 /// The entries of one hash, as they were when a replica began to fetch them in fragments.
 ///
 /// Serving every fragment from the same copy lets the transfer finish, however often the value is
-/// overwritten meanwhile. It is valid for the whole round, because it is newer than the causal
-/// context that the requester fetched.
+/// overwritten during it. The copy is valid for the whole round, because it is newer than the
+/// causal context that the requester fetched.
 #[derive(Debug)]
 pub(in crate::replicated) struct Pinned {
     round: u32,
@@ -72,7 +75,7 @@ pub(in crate::replicated) struct Pinned {
     entries: Vec<Entry>,
 }
 
-/// Like [`values`], but continues a fragmented transfer from the requester's `pinned` copy.
+/// Like [`entries`], but continues a fragmented transfer from the requester's `pinned` copy.
 pub(in crate::replicated) fn pinned_values(
     (space, pinned): (&Space, &mut Option<Pinned>),
     (round, question): (u32, u32),
@@ -84,7 +87,7 @@ pub(in crate::replicated) fn pinned_values(
     *pinned = pinned.take().filter(|copy| (copy.round, Some(copy.hash)) == (round, first));
     if let (None, Some(hash)) = (&pinned, first) {
         space.map.walk((hash, hash), now, |_, entries| {
-            // Smaller values arrive whole with one response.
+            // Smaller values arrive completely within one response.
             let is_large = entries.iter().map(entry_bytes).sum::<usize>() > most;
             *pinned = is_large.then(|| Pinned { round, hash, entries: entries.to_vec() });
             false
@@ -107,8 +110,8 @@ fn mark_last(all: &mut [Says]) {
     }
 }
 
-/// Of one range: packets of at most `room` bytes, until there are `most`. Returns how many there are.
-/// `offset` is where to begin in the first hash.
+/// Appends the messages for one hash range to `messages`, as described for [`entries`]. Returns the
+/// bytes of entries that they contain.
 fn values_within(
     space: &Space,
     (round, question): (u32, u32),
@@ -119,7 +122,7 @@ fn values_within(
 ) -> usize {
     let name = space.name.as_str().len();
     let (room, part_room) = (room - VALUES_HEAD_BYTES - name, room - PART_HEAD_BYTES - name);
-    // What is gathered, from which hash on, and its bytes.
+    // The message being built: its entries, its first hash and the size of the entries.
     let (mut entries, mut from, mut bytes) = (Vec::new(), Some(lo), 0);
     let (mut sent, mut end) = (0, hi);
     let part = Answers { question, is_last: false, is_unverified: false };
@@ -155,8 +158,8 @@ fn values_within(
     sent
 }
 
-/// Values of one hash that don't fit a packet together, from `offset` on, until there are `most` bytes. Returns how many
-/// there are.
+/// Appends fragments of the entries with one hash to `messages`, from `offset` on and for about
+/// `budget` bytes. Returns the bytes of data that they contain.
 fn parts(
     (round, answers): (u32, Answers),
     (hash, alike): (u64, &[Entry]),
@@ -166,11 +169,11 @@ fn parts(
 ) -> usize {
     let mut row = Vec::new();
     alike.iter().for_each(|entry| put_entry(&mut row, entry, now));
-    // Should they change, what has arrived of these is of no use.
+    // The fingerprint lets the requester discard earlier fragments if the entries have changed.
     let print = alike.iter().fold(0, |all, entry| all ^ entry.print());
     let whole = u32::try_from(row.len()).unwrap_or(u32::MAX);
     let end = row.len().min(offset.saturating_add(most.max(room)));
-    // It may have been longer when its first parts were sent.
+    // The entries may have shrunk since the first fragments were sent.
     let begin = if offset < row.len() { offset } else { 0 };
     let end = end.max(begin);
     for (at, bytes) in row[begin..end].chunks(room).enumerate() {

@@ -14,43 +14,47 @@ use crate::publish::{Change, Changed};
 use crate::replicated::causal_context::Dot;
 use crate::replicated::message::Says;
 
-/// How often who has not answered is asked again.
+/// How often a request is repeated to replicas that have not acknowledged.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// Writes that are waited for. Whoever comes when there are so many is told at once that nobody has it yet.
+/// The most writes that can wait for acknowledgements. Further writes immediately report that they
+/// have none.
 const WAITING_MAX: usize = 65_536;
-/// How long it is kept in mind that somebody asked for what has not arrived.
+/// How long a request for records that have not arrived yet is remembered.
 const OWED_FOR: Duration = Duration::from_secs(1);
 
+/// A local write that is waiting for acknowledgements.
 #[derive(Debug)]
 struct Waiting {
     record: Dot,
     change: Arc<Change>,
-    /// Who has it.
+    /// The replicas that have acknowledged the write.
     by: BTreeSet<PeerId>,
     until: Instant,
 }
 
+/// Acknowledgement state, for both local writes and requests from other replicas.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     waiting: Vec<Waiting>,
     ask_at: Option<Instant>,
-    /// By the origin that asked: what of it may not have arrived.
+    /// Requests for records that may not have arrived yet, by requester.
     owed: BTreeMap<Origin, Owed>,
 }
 
-/// Records that another holder asked for.
+/// Another replica's request to acknowledge a range of its records.
 #[derive(Debug)]
 struct Owed {
     lo: u64,
     hi: u64,
-    /// What it was told to be here.
+    /// The records that were already acknowledged.
     told: RangeSet,
-    /// It asks again after that.
+    /// When the request is dropped. The requester repeats it if necessary.
     until: Instant,
 }
 
 impl Holding {
-    /// A write has its number. Its writer is told when enough others have it.
+    /// Tracks a write that has its sequence number, and notifies its writer once enough replicas
+    /// have acknowledged it.
     pub(in crate::replicated) fn wait_for_copies(
         &mut self,
         record: Dot,
@@ -65,7 +69,7 @@ impl Holding {
         (self.copies.ask_at, self.look_at) = (Some(now), now);
     }
 
-    /// Another holder wants to know whether it is copied.
+    /// Handles another replica's request to acknowledge its records.
     pub(super) fn asked_for_copies(&mut self, from: Origin, (lo, hi): (u64, u64), now: Instant) {
         self.copies.owed.retain(|_, owed| now < owed.until);
         let (told, until) = (RangeSet::new(), now + OWED_FOR);
@@ -73,12 +77,12 @@ impl Holding {
         self.look_at = now;
     }
 
-    /// Whether one of these records may be what somebody waits for.
+    /// Returns whether `origin` is waiting for this replica to acknowledge records.
     pub(super) fn is_owed(&self, origin: Origin) -> bool {
         self.copies.owed.contains_key(&origin)
     }
 
-    /// Another holder has records of ours.
+    /// Handles another replica's acknowledgement of local records.
     pub(super) fn is_copied(&mut self, by: PeerId, boot: Boot, (lo, hi): (u64, u64)) {
         self.copies.waiting.retain_mut(|one| {
             if one.record.origin.boot == boot && (lo..=hi).contains(&one.record.seq) {
@@ -92,7 +96,8 @@ impl Holding {
         });
     }
 
-    /// Answers those who asked for what has arrived, and asks.
+    /// Acknowledges requested records that have arrived, times out waiting writes, and sends
+    /// requests for the rest.
     pub(super) fn drive_copies(&mut self, node: &mut Node, now: Instant) {
         let (seen, mut answers) = (&self.seen, Vec::new());
         self.copies.owed.retain(|&origin, Owed { lo, hi, told, until }| {
@@ -127,7 +132,7 @@ impl Holding {
         }
     }
 
-    /// When there is something to do for them.
+    /// Returns when [`drive_acks`](Self::drive_acks) has to run next.
     pub(super) fn copies_due(&self) -> Option<Instant> {
         let ask_at = self.copies.ask_at.filter(|_| !self.copies.waiting.is_empty());
         self.copies.waiting.iter().map(|one| one.until).chain(ask_at).min()

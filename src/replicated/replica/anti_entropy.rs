@@ -1,4 +1,4 @@
-//! Starts a replica's anti-entropy rounds, and applies the responses to its map.
+//! Starts a replica's anti-entropy rounds, and applies the responses to its storage.
 
 use std::mem::take;
 
@@ -16,13 +16,15 @@ use crate::replicated::message::Says;
 use crate::replicated::storage::Joined;
 
 impl Holding {
-    /// Starts the most urgent round that is due: with a replica that may have missed writes, with
-    /// the one that was compared longest ago, or to verify deadlines.
+    /// Starts the most urgent round that is due. In order of priority, that is a round with a
+    /// replica that may have writes this one missed, a periodic round with the replica that was
+    /// compared longest ago, or a round that verifies deadlines.
     pub(super) fn begin_round(&mut self, node: &mut Node, now: Instant) {
         let own_whole = self.space.is_whole();
         let any_whole = self.others.values().any(|other| other.holds == Holds::Whole);
         let is_time = own_whole && now >= self.compare_at;
-        // Only the replica that will be the first collects values from unsynchronised ones.
+        // Only the replica that will bootstrap the namespace collects values from unsynchronized
+        // ones.
         let is_lowest = self.holders().next().is_none_or(|peer| node.origin().peer < peer);
         let counts = |other: &Other| {
             let holds = other.holds == Holds::Whole
@@ -65,7 +67,7 @@ impl Holding {
             return;
         };
         if !is_done {
-            // It may have closed the namespace.
+            // The responder may have closed the namespace.
             (other.holds, other.asks, other.rests_until) = (Holds::Unknown, 0, now + REST);
         } else if let Some(verifying) = self.verifying.take() {
             self.unverified.verified(verifying);
@@ -139,8 +141,8 @@ impl Holding {
         self.round.iter().for_each(|round| self.look_at = self.look_at.min(round.deadline()));
     }
 
-    /// Returns whether watchers must be told that anti-entropy has changed values. They are told
-    /// once, when the round has ended.
+    /// Returns whether watchers must be notified that anti-entropy has changed values. They are
+    /// notified once, when the round has ended.
     pub(in crate::replicated) fn take_unannounced(&mut self) -> bool {
         self.round.is_none() && take(&mut self.has_unannounced)
     }

@@ -28,7 +28,8 @@ pub(in crate::replicated) struct Delivery {
     pub(in crate::replicated) now: Instant,
     /// The local wall clock minus the batch's timestamp: its age, if the clocks agree.
     pub(in crate::replicated) age_ms: i64,
-    /// Whether this peer has just repaired a stream or been suspended, so that the age is plausible.
+    /// Whether this peer has just repaired a stream or been suspended, which makes the age
+    /// plausible.
     pub(in crate::replicated) is_catching_up: bool,
 }
 
@@ -42,7 +43,7 @@ impl Holding {
     ) {
         let Delivery { origin, is_own, now, .. } = delivery;
         let (takes_values, end) = (self.takes_values(), first + texts.len() as u64);
-        // Records whose effect is not in the map.
+        // Records whose effect is not in storage.
         let mut unseen = BTreeSet::new();
         for (seq, text) in (first..).zip(texts) {
             let Some(record) = ValueRecord::read(text) else { continue };
@@ -102,7 +103,7 @@ impl Holding {
         }
     }
 
-    /// Something is missing here that others may have.
+    /// Schedules anti-entropy with all other replicas, because this one may have missed a write.
     fn compare_with_all(&mut self, now: Instant) {
         self.others.values_mut().for_each(|other| other.joined_at = None);
         self.round.iter_mut().for_each(|round| round.is_outdated = true);
@@ -113,7 +114,7 @@ impl Holding {
     /// left to anti-entropy.
     fn apply_one(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
         let dot = record.of.map_or(dot, |(origin, _, seq)| Dot { origin, seq });
-        // The other replicas may have skipped this record while none was synchronised. A gateway
+        // The other replicas may have skipped this record while none was synchronized. A gateway
         // that took it from the log would then find nothing missing in its region.
         if record.of.is_some()
             && delivery.is_past
@@ -128,7 +129,7 @@ impl Holding {
         }
         let is_seen = self.apply_said(dot, record, delivery.now);
         if let Some(range) = record.of {
-            // What that peer wrote may have come further elsewhere.
+            // The original writer may have further records that only its own region has.
             self.met_restored = true;
             if is_seen && self.takes_values() {
                 self.seen.insert(range);
@@ -191,8 +192,12 @@ impl Holding {
         false
     }
 
-    /// Where nobody whole is known, what sets a value may be from before the last holder ended: others have it in
-    /// their logs still, perhaps without what came after it. If somebody is whole after all, it is taken from there.
+    /// Returns whether this replica applies records that add values.
+    ///
+    /// Until it knows of a synchronized replica, such a record may date from before the last
+    /// replica exited: other peers may still have it in their logs, without the deletions that
+    /// followed. If a synchronized replica does exist, anti-entropy copies the skipped values from
+    /// it.
     pub(super) fn takes_values(&self) -> bool {
         self.met_whole || self.space.is_whole()
     }
@@ -221,7 +226,7 @@ impl Holding {
                 return true;
             }
             ValueChange::Share { replaced, .. } | ValueChange::Remove { replaced, .. } => {
-                // Those that are on their way yet find that they are over.
+                // Superseded shares that are still in flight must have no effect when they arrive.
                 replaced.ranges().for_each(|range| self.seen.insert(range));
                 let (map, place) = (&self.space.map, (stamp, dot.seq));
                 let (key, takes) = ((hash, record.key), !is_seen);
@@ -237,8 +242,8 @@ impl Holding {
                 entry(tags, value, expiry::deadline(now, lives_ms))
             }
             ValueChange::Piece { .. } | ValueChange::Cut => return true,
-            // A value that was seen before is here, or something came after it. What is older goes in any case: it
-            // may have arrived later than what replaced it.
+            // The value of a seen record is already stored or was superseded. Older values are
+            // removed regardless, because they may have arrived after the write that replaced them.
             ValueChange::Set { .. } | ValueChange::Delete => {
                 entry(Tags::default(), &[], NEVER).gone(gone_until(now))
             }
@@ -247,7 +252,7 @@ impl Holding {
             Ok(replaced) => replaced.into_iter().for_each(|dot| self.seen.note(dot)),
             Err(stays) if stays != stamp && !is_seen => {
                 self.space.ignored.fetch_add(1, Relaxed);
-                // It was written before that one had arrived here, and the other way round.
+                // The two writes were concurrent. Only the winning peer counts the conflict.
                 if stays.origin.peer == self.name {
                     self.space.conflicts.fetch_add(1, Relaxed);
                 }
@@ -263,7 +268,7 @@ impl Holding {
         true
     }
 
-    /// Records are gone, or may be.
+    /// Handles a flush, which means that records were or may have been lost.
     pub(in crate::replicated) fn flushed(&mut self, flush: &Flush, now: Instant) {
         if !flush.ends {
             return;
@@ -285,16 +290,21 @@ impl Holding {
         {
             self.seen.insert((gone.origin, gone.lo.0, gone.hi.0));
         }
-        // Whoever has them shows what came of them.
+        // A replica that received the records has their effect.
         self.compare_with_all(now);
     }
 
-    /// Looks which earlier lives of this peer are over, so that it goes on with their shares. Everybody had all
-    /// records of a stream when the mesh forgot it; here they must be reflected too. The newest life that is not over
-    /// may have taken the place of those before it. Returns `false` while one is not over.
+    /// Finds the previous generations of this peer whose shares it can safely build on. Returns
+    /// `false` if it has to wait for one.
+    ///
+    /// A generation qualifies once the mesh has forgotten its stream, which means that every peer
+    /// had all of its records, and this replica reflects them too. The search goes from newest to
+    /// oldest and stops at the first that does not qualify, because that one may have superseded
+    /// older shares.
     pub(super) fn look_for_earlier_lives(&self, node: &Node) -> bool {
         let (own, cluster) = (node.origin(), &node.config().cluster);
-        // Another region may have a peer of this name, and records of an earlier life that nobody here has.
+        // Another region may have a peer with this name, or records of a previous generation that
+        // never reached this region.
         let is_region = cluster.common() != cluster.as_str();
         let mut shares = self.space.own.lock().unwrap_or_else(PoisonError::into_inner);
         #[cfg(feature = "planted")]
@@ -310,7 +320,8 @@ impl Holding {
             let last = node.forgotten_streams().find(|(origin, ..)| *origin == life);
             let is_known = match last {
                 Some((_, last, _)) => numbers.last() >= Some(last.0),
-                // Forgotten for long; but out of a snapshot there may be more of it in another one.
+                // The stream was forgotten long ago. If a snapshot was involved, though, another
+                // snapshot may contain more of it.
                 None => !self.met_restored && !is_region,
             };
             let from = numbers.iter().last().filter(|_| is_known && node.joined());

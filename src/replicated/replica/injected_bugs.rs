@@ -7,11 +7,11 @@ use crate::replicated::Planted;
 use crate::replicated::causal_context::Seen;
 use crate::replicated::message::Says;
 
-/// Records of a stream that another holder applies while it is copied from.
+/// The number of records per stream that the responder is assumed to apply during a round.
 const RECORDS_MEANWHILE: u64 = 8;
 
 impl Holding {
-    /// Switches mechanisms off, as the namespace is opened.
+    /// Enables injected bugs when the namespace is opened.
     pub(in crate::replicated) fn plant(&mut self, planted: Planted, node: &Node) {
         self.planted = planted;
         if planted.adopted_counts_as_seen {
@@ -19,7 +19,7 @@ impl Holding {
         }
     }
 
-    /// What this holder makes of an answer.
+    /// Applies the injected bugs to a response.
     pub(super) fn mishear(&self, mut says: Says) -> Says {
         if let Says::Seen { greatest, cleared, ranges, .. } = &mut says {
             if self.planted.clear_not_copied {
@@ -32,7 +32,7 @@ impl Holding {
         says
     }
 
-    /// Changes what the other holder is taken to have seen, before its values are taken over.
+    /// Applies the injected bugs to the remote causal context, before remote entries are merged.
     pub(super) fn mistake_shown(&mut self) {
         let Some(round) = &mut self.round else { return };
         if self.planted.no_context {

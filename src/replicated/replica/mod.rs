@@ -1,10 +1,10 @@
 //! Event-loop state of one replicated namespace: replicas, causal context, anti-entropy schedule.
 //!
-//! A replica is synchronised (`Whole`) once it has copied from a synchronised one. If there is
-//! none, the first replica in ID order becomes synchronised once all live members have announced
-//! their namespaces. A replica runs anti-entropy when it may have missed writes (records are
-//! unrecoverable, or a previously synchronised replica appears), and otherwise every few seconds
-//! with each other replica in turn.
+//! A replica is synchronized once it has completed anti-entropy with a synchronized one. If there
+//! is none, the replica with the lowest ID becomes synchronized once all live members have said
+//! whether they are replicas. A replica runs anti-entropy when it may have missed writes (records
+//! are unrecoverable, or a previously synchronized replica appears), and otherwise every few
+//! seconds with each other replica in rotation.
 
 mod acks;
 mod anti_entropy;
@@ -39,30 +39,33 @@ use super::fragments::Pieces;
 use super::message::{SEEN_HEAD_BYTES, Says};
 use super::namespace::{Space, Standing};
 
-/// A version is the calendar's milliseconds, and so many bits to count with.
+/// A version is the wall-clock time in milliseconds, followed by a counter of this many bits.
 pub(super) const VERSION_SHIFT: u32 = 16;
-/// How often a member is asked that has not said what it holds, and a holder that is not whole.
+/// How often to probe a member whose role is unknown, and the unsynchronized replica with the
+/// lowest ID.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// How often to ask other unsynchronised replicas. They announce it when they become synchronised,
-/// so asking only makes up for a lost announcement.
+/// How often to probe other unsynchronized replicas. They announce it when they become
+/// synchronized, so probing only makes up for a lost announcement.
 const ASK_PARTIAL_EVERY: Duration = Duration::from_secs(5);
-/// Whoever has not answered so often holds nothing: it may be of a version that knows no held values.
+/// A member that ignores this many probes is assumed not to be a replica. It may run a release
+/// without replicated namespaces.
 const ASKS_MAX: u32 = 15;
-/// Nobody has come for so long when a holder takes itself for the first, and when it has met nobody yet but looks
-/// for others.
+/// How long no new member must have appeared before a replica may declare itself the first.
 const FIRST_AFTER: Duration = Duration::from_secs(2);
+/// Replaces [`BOOTSTRAP_DELAY`] while this peer expects other peers but has not joined a mesh.
 const ALONE_AFTER: Duration = Duration::from_secs(10);
-/// How often a holder compares what it has with another one.
+/// The interval between periodic anti-entropy rounds.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
+/// The delay between becoming synchronized and the first periodic round.
 const COMPARE_FIRST: Duration = Duration::from_secs(1);
-/// A holder that did not answer is left alone for this long.
+/// How long to wait before starting another round with a replica that stopped responding.
 const REST: Duration = Duration::from_secs(1);
 /// How often expired values are removed, and unfinished work is retried.
 const TICK: Duration = Duration::from_secs(1);
-/// Expired values that one iteration of the event loop removes: a few milliseconds of work.
+/// The number of expired values that one event loop iteration removes: a few milliseconds of work.
 const EXPIRED_PER_TURN: usize = 4_096;
 
-/// What a member has said of the namespace.
+/// The role that a member has reported for the namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Holds {
     Unknown,
@@ -71,37 +74,41 @@ enum Holds {
     Whole,
 }
 
+/// What this replica knows about another live member.
 #[derive(Debug)]
 struct Other {
     boot: Boot,
     holds: Holds,
     asked_at: Option<Instant>,
     asks: u32,
-    /// When what it has was last taken over; not since something may have been missed.
+    /// When the last anti-entropy round with the member completed. `None` if a round is needed,
+    /// because this replica may lack values that the member has.
     joined_at: Option<Instant>,
+    /// No round with the member starts before this time.
     rests_until: Instant,
-    /// The large value that it is fetching from this replica.
+    /// The large value that the member is fetching from this replica.
     pinned: Option<Pinned>,
 }
 
-/// What this peer has written, and what has no number yet.
+/// Local writes that are published but have no sequence number yet.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// How many writes there are of each hash.
+    /// The number of pending writes for each hash.
     pub(super) hashes: BTreeMap<u64, usize>,
     pub(super) clears: usize,
     pub(super) bytes: usize,
 }
 
 impl Pending {
-    /// A write is published.
+    /// Registers a published write.
     pub(super) fn begin(&mut self, hash: u64, clears: bool, bytes: usize) {
         *self.hashes.entry(hash).or_default() += 1;
         self.clears += usize::from(clears);
         self.bytes += bytes;
     }
 
-    /// A write has its number. It may have begun before the namespace was opened anew.
+    /// Removes a write that has received its sequence number. It may be unknown, if the namespace
+    /// was reopened after it was published.
     pub(super) fn end(&mut self, hash: u64, clears: bool, bytes: usize) {
         if let Some(count) = self.hashes.get_mut(&hash) {
             *count -= 1;
@@ -114,47 +121,55 @@ impl Pending {
     }
 }
 
+/// The event loop's state for one open replicated namespace.
 pub(super) struct Holding {
     pub(super) space: Arc<Space>,
     hasher: KeyHasher,
     seen: Seen,
-    /// The greatest version that was ever here, or at another holder that was compared with.
+    /// The highest version that this replica has seen, directly or through anti-entropy.
     greatest: u64,
-    /// It took up a snapshot.
+    /// Whether this replica restored a snapshot.
     restored: bool,
-    /// It did, or another holder that was met.
+    /// Whether this replica or one that it has met restored a snapshot, or a write came from
+    /// another region. A previous generation of this peer may then have written records that are
+    /// unknown here.
     met_restored: bool,
-    /// It knows, or knew, a holder that has everything.
+    /// Whether this replica has ever known of a synchronized replica.
     met_whole: bool,
     others: BTreeMap<PeerId, Other>,
     round: Option<Round>,
+    /// The number of the latest round.
     rounds: u32,
-    /// Whose shares it goes on with.
+    /// This peer's ID, which determines the shares that it builds on.
     name: PeerId,
-    /// Tells this holding from those before it: what one has seen says nothing of the next one's values.
+    /// Identifies this opening of the namespace. The causal context of one instance is not valid
+    /// for the values of the next.
     life: u32,
-    /// When it compares with another one, whatever it may have missed.
+    /// When the next periodic round is due.
     compare_at: Instant,
+    /// When a new member last appeared.
     quiet_since: Instant,
     /// Expired values are not removed before this, so that one wake-up handles many.
     expire_at: Instant,
+    /// When to next check whether previous generations of this peer have ended.
     lives_at: Instant,
+    /// When the timers other than expiry run next.
     look_at: Instant,
-    /// The time under which the holder has scheduled this replica.
+    /// The time under which the service has scheduled this replica.
     pub(super) scheduled: Instant,
     cursors: Cursors,
     unverified: Unverified,
-    /// What the current round verifies, if it is not a full round.
+    /// The scope of the current round, if it only verifies deadlines.
     verifying: Option<Verification>,
     /// The hash whose first fragment arrived late in the current round.
     late_part: Option<u64>,
     /// Whether anti-entropy has changed values for which watchers get no record.
     has_unannounced: bool,
-    /// Hashes of keys whose values changed, for the caches that show them.
+    /// The hashes of changed keys, which the cache of decoded values must invalidate.
     pub(super) changed: Vec<u64>,
     pub(super) was_cleared: bool,
     pub(super) pending: Pending,
-    /// Long texts that have not arrived in full.
+    /// Fragmented writes that have not arrived completely.
     pieces: Pieces,
     copies: Copies,
     #[cfg(feature = "planted")]
@@ -169,7 +184,7 @@ impl Holding {
         now: Instant,
     ) -> Self {
         let origin = node.origin();
-        // Truncation: any number that was not used lately will do.
+        // Truncation is fine: any number that was not used recently will do.
         let life = mix(origin.peer.0 ^ origin.boot.0 ^ mix(now.as_nanos())) as u32 | 1;
         let Noted { seen, greatest } =
             take(&mut *space.restored.lock().unwrap_or_else(PoisonError::into_inner));
@@ -210,14 +225,16 @@ impl Holding {
         holding
     }
 
+    /// Picks a new writer ID, and stops building on the shares of previous generations.
     fn begin_shares(&self, origin: Origin) {
         let mut own = self.space.own.lock().unwrap_or_else(PoisonError::into_inner);
         own.writer = mix(origin.peer.0 ^ mix(origin.boot.0 ^ u64::from(self.life)));
         own.before.clear();
     }
 
-    /// Whether this peer has another name than before. Then another process has the old one, and goes on with the
-    /// shares that were written under it.
+    /// Returns whether this peer was renamed since the last call, and if so picks a new writer ID.
+    ///
+    /// After a rename, another process has the old name and builds on the shares written under it.
     pub(super) fn has_new_name(&mut self, node: &Node) -> bool {
         let origin = node.origin();
         let is_new = self.name != origin.peer;
@@ -241,7 +258,8 @@ impl Holding {
         capacity::admit(&self.space, write, (self.pending.bytes, now.as_nanos()), forgotten)
     }
 
-    /// Accounts for a contiguous range of a stream. Its records of this namespace have been applied.
+    /// Accounts for a contiguous range of a stream, whose records for this namespace have been
+    /// applied.
     pub(super) fn catch_up_with(&mut self, range: RecordRange) {
         if let Some(range) = self.cursors.advance(range).filter(|_| self.takes_values()) {
             self.seen.insert(range);
@@ -259,7 +277,7 @@ impl Holding {
         contiguous.iter().for_each(|(&origin, &(lo, hi))| self.catch_up_with((origin, lo, hi)));
     }
 
-    /// Members came or went.
+    /// Updates the member list after a membership change.
     pub(super) fn meet(&mut self, node: &Node, now: Instant) {
         let own = node.origin().peer;
         let live = node.members().filter(|(_, state)| state.is_live());
@@ -284,7 +302,7 @@ impl Holding {
         self.look_at = now;
     }
 
-    /// Other live peers that hold it.
+    /// Returns the other live replicas, in ID order.
     fn holders(&self) -> impl Iterator<Item = PeerId> + '_ {
         let holds = |other: &Other| matches!(other.holds, Holds::Partly | Holds::Whole);
         self.others.iter().filter(move |(_, other)| holds(other)).map(|(&peer, _)| peer)
@@ -302,6 +320,7 @@ impl Holding {
         node.send_holding(to, &says.bytes(self.space.name.as_str(), now.as_nanos()));
     }
 
+    /// Returns the message that announces this replica.
     fn holds(&self, asks: bool) -> Says {
         let Space { terms, limit, .. } = &*self.space;
         let limit = u64::try_from(*limit).unwrap_or(u64::MAX);
@@ -309,13 +328,13 @@ impl Holding {
         Says::Holds { is_whole, asks, restored, limit, terms: terms.clone() }
     }
 
-    /// Another holder, or one that may be one, says something.
+    /// Handles a message from another member.
     pub(super) fn heard(&mut self, node: &mut Node, now: Instant, from: Origin, says: Says) {
         let other = self.others.get_mut(&from.peer).filter(|other| other.boot == from.boot);
         let Some(other) = other else { return };
         match says {
             Says::AskSeen { .. } if other.holds == Holds::Nothing => {
-                // It did not, and what it said since was lost.
+                // The member has become a replica, and its announcement was lost.
                 (other.holds, other.asks, self.look_at) = (Holds::Unknown, 0, now);
             }
             _ => {}
@@ -381,6 +400,7 @@ impl Holding {
         }
     }
 
+    /// Records that a member is a replica, and decides whether a round with it is needed.
     fn note_holder(&mut self, peer: PeerId, is_whole: bool, restored: bool, now: Instant) {
         let own_whole = self.space.is_whole();
         let Some(other) = self.others.get_mut(&peer) else { return };
@@ -391,18 +411,21 @@ impl Holding {
         if before == other.holds {
             return;
         }
-        // Who has begun after us, with nothing, has nothing that we lack. Who was whole before we met may.
+        // A replica that started empty after this one has nothing that this one lacks. One that was
+        // synchronized before the two met, or that restored a snapshot, may have.
         let is_news = is_whole && (before == Holds::Unknown || restored);
         other.joined_at = (own_whole && !is_news).then_some(now);
         if let Some(round) = self.round.as_mut().filter(|round| round.with.peer == peer) {
-            // Until now, what it wrote may not have been taken.
+            // This replica may have skipped that replica's writes until now. See `accepts_values`.
             round.is_outdated |= is_whole;
         }
         self.count_holders();
         self.look_at = now;
     }
 
-    /// Whoever joins takes the terms of those who are there: their codec, and room for all that they may hold.
+    /// Checks that this replica is compatible with another: it needs the same schema, and capacity
+    /// for everything that a synchronized replica may store. Only a replica that is still
+    /// synchronizing fails the check.
     fn compare_terms(&self, node: &Node, peer: PeerId, is_whole: bool, theirs: (u64, String)) {
         let peer = node.name_of(peer).map_or_else(|| peer.to_string(), ToString::to_string);
         let (limit, terms) = theirs;
@@ -432,6 +455,7 @@ impl Holding {
         });
     }
 
+    /// Marks this replica as synchronized and announces it, unless it has already left `Syncing`.
     fn become_whole(&mut self, node: &mut Node, now: Instant) {
         let is_new = self.space.standing.send_if_modified(|standing| {
             let is_new = *standing == Standing::Copying;
@@ -441,7 +465,8 @@ impl Holding {
             is_new
         });
         if is_new {
-            // What was on its way while it copied may have reached neither it nor the one it copied from.
+            // Writes in flight during the copy may have reached neither this replica nor its
+            // source.
             self.compare_at = now + COMPARE_FIRST;
             self.space.map.history().iter().for_each(|history| history.begin(self.greatest));
             let others: Vec<PeerId> = self.others.keys().copied().collect();
@@ -449,7 +474,8 @@ impl Holding {
         }
     }
 
-    /// Tells those who want to know what the values reflect, and takes in what they do beside.
+    /// Merges the causal states imported from other regions, and responds to requests for this
+    /// replica's causal state.
     pub(super) fn tell(&mut self, contiguous: &Contiguous) {
         let learned = take(&mut *self.space.learned.lock().unwrap_or_else(PoisonError::into_inner));
         for Noted { seen, greatest } in learned {
@@ -459,7 +485,7 @@ impl Holding {
         let asking = take(&mut *self.space.asking.lock().unwrap_or_else(PoisonError::into_inner));
         for asks in asking {
             self.catch_up(contiguous);
-            // Whoever asked may have given up.
+            // The requester may have been cancelled.
             let _ = asks.send(Noted { seen: self.seen.clone(), greatest: self.greatest });
         }
     }
@@ -522,8 +548,9 @@ impl Holding {
         self.expire_at = if has_more { now } else { now + TICK };
     }
 
+    /// Asks the members that are unknown or unsynchronized for their role.
     fn ask_members(&mut self, node: &mut Node, now: Instant) {
-        // The replica with the lowest ID is the first to become synchronised.
+        // The replica with the lowest ID is the first to become synchronized.
         let (mut asked, first) = (Vec::new(), self.holders().next());
         for (&peer, other) in &mut self.others {
             let is_urgent = other.holds == Holds::Unknown || Some(peer) == first;
@@ -541,7 +568,8 @@ impl Holding {
         asked.into_iter().for_each(|peer| self.say(node, peer, &self.holds(true), now));
     }
 
-    /// Whether it is the first holder of all: nobody else can be whole.
+    /// Returns whether this replica may declare itself synchronized, because no other replica can
+    /// be.
     fn is_first(&self, node: &Node, now: Instant) -> bool {
         #[cfg(feature = "planted")]
         if self.planted.whole_unasked && !self.met_whole {
@@ -558,7 +586,7 @@ impl Holding {
             && self.others.iter().all(|(&peer, other)| match other.holds {
                 Holds::Unknown | Holds::Whole => false,
                 Holds::Nothing => true,
-                // It may hold a part of what others had who are gone.
+                // It may have some values of replicas that have since exited, so copy those first.
                 Holds::Partly => own < peer && other.joined_at.is_some(),
             })
     }

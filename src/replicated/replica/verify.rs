@@ -4,8 +4,8 @@
 //! suggests. Its timestamp reveals that, but clock skew looks the same, and a deadline that is too
 //! early would delete the value on every replica. The wall clock therefore only selects the values
 //! to verify. Their deadlines come from the writer, by an anti-entropy round over just those
-//! hashes. If the writer is not a replica, every other replica is asked. A replica that
-//! copies an unverified value is told so, and verifies it too.
+//! hashes. If the writer is not a replica, every other replica is asked. Responses flag unverified
+//! values, so that a replica that copies one verifies it too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,18 +18,20 @@ use crate::replicated::message::Says;
 use crate::replicated::storage::{hashes_of, leaf_of};
 
 /// A record that arrives within this time of its timestamp is not verified. This bounds the
-/// difference between replicas' deadlines, and exceeds the skew of synchronised clocks.
+/// difference between replicas' deadlines, and exceeds the skew of synchronized clocks.
 pub(super) const LATE_AFTER: Duration = Duration::from_millis(250);
 /// After a late record, those that follow from the same writer are verified for this long. If the
 /// writer's clock is ahead, some late records have a timestamp that looks current.
 const SUSPECT_FOR: Duration = Duration::from_secs(1);
 /// The shortest interval between verification rounds.
 const VERIFY_EVERY: Duration = Duration::from_millis(100);
-/// Hashes that are tracked for one writer. Beyond this, the whole namespace is verified.
+/// The most hashes that are tracked for one writer. Beyond this, the whole namespace is verified.
 const HASHES_MAX: usize = 16_384;
-/// Hashes that are requested individually. Beyond this, whole leaves take fewer round trips.
+/// The most hashes that are requested individually. Beyond this, whole leaves take fewer round
+/// trips.
 const SINGLE_HASHES_MAX: usize = 1_024;
-/// Writers that are tracked. The values of others end when another replica reports their expiry.
+/// The most writers that are tracked. The values of other writers are removed when another replica
+/// reports their expiry.
 const WRITERS_MAX: usize = 256;
 
 /// The values whose deadlines are not verified yet.
@@ -41,12 +43,14 @@ pub(super) struct Unverified {
     next_at: Instant,
 }
 
+/// The unverified values of one writer.
 #[derive(Debug, Default)]
 struct Writer {
     /// The serial number at which each hash was added.
     hashes: BTreeMap<u64, u64>,
     /// The serial number at which `hashes` last overflowed, or zero.
     overflowed: u64,
+    /// The serial number of the most recently added hash, or zero if all are verified.
     latest: u64,
     /// The serial number up to which each replica has been asked.
     asked: BTreeMap<PeerId, u64>,
@@ -57,7 +61,7 @@ struct Writer {
     expires: u64,
 }
 
-/// What one round verifies.
+/// The scope of one verification round.
 #[derive(Debug)]
 pub(super) struct Verification {
     pub(super) with: Origin,
@@ -68,7 +72,7 @@ pub(super) struct Verification {
 }
 
 impl Unverified {
-    /// Notes that a record of `writer` arrived late.
+    /// Records that a record of `writer` arrived late.
     pub(super) fn suspect(&mut self, writer: Origin, now: Instant) {
         self.writer(writer).suspect_until = now + SUSPECT_FOR;
     }
@@ -77,7 +81,7 @@ impl Unverified {
         self.writers.get(&writer).is_some_and(|writer| now < writer.suspect_until)
     }
 
-    /// Adds a value whose deadline is at most `ends`.
+    /// Adds a value whose true deadline is no later than `deadline`.
     pub(super) fn add(&mut self, writer: Origin, hash: u64, ends: u64) {
         self.serial += 1;
         let serial = self.serial;
@@ -105,7 +109,7 @@ impl Unverified {
         }
     }
 
-    /// Forgets what has expired or is verified, and the replicas that are gone.
+    /// Removes the writers that have nothing left to verify, and the replicas that have left.
     pub(super) fn prune(&mut self, now: Instant, is_member: impl Fn(PeerId) -> bool) {
         self.writers.retain(|_, writer| {
             writer.asked.retain(|&peer, _| is_member(peer));
@@ -113,12 +117,12 @@ impl Unverified {
         });
     }
 
-    /// The earliest time for the next round, if any value is unverified.
+    /// Returns the earliest time for the next round, if any value is unverified.
     pub(super) fn next_at(&self) -> Option<Instant> {
         self.writers.values().any(|writer| writer.expires > 0).then_some(self.next_at)
     }
 
-    /// Returns the next round with one of the synchronised `replicas`, and the hashes to fetch.
+    /// Returns the next round with one of the synchronized `replicas`, and the hashes to fetch.
     pub(super) fn plan(
         &mut self,
         replicas: &[Origin],

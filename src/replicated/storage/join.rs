@@ -1,4 +1,4 @@
-//! Merges the entries that anti-entropy fetched from another replica into the map.
+//! Merges the entries that anti-entropy fetched from another replica into local storage.
 
 use std::cmp::Ordering::{Greater, Less};
 use std::mem;
@@ -20,8 +20,10 @@ pub(in crate::replicated) enum Joined<'a> {
 }
 
 impl Map {
-    /// Merges `theirs`, the other replica's sorted entries with hashes in `lo..=hi`. `shown` is the
-    /// causal context that it reported before listing them. Reports each change to `changed`.
+    /// Merges `remote`, the other replica's sorted entries with hashes in `lo..=hi`.
+    ///
+    /// `remote_context` is the causal context that the other replica reported before listing them.
+    /// Calls `on_change` for each change.
     pub(in crate::replicated) fn join(
         &self,
         (lo, hi): (u64, u64),
@@ -72,7 +74,7 @@ impl Map {
     }
 }
 
-/// Returns the entries that remain of two replicas' entries with one hash.
+/// Merges the local and remote entries with one hash, and returns those that survive.
 ///
 /// A write can extend the deadline of other writers' shares. A replica that missed the write lets
 /// those shares expire, which looks like a deletion in its causal context. Two exceptions to
@@ -80,7 +82,8 @@ impl Map {
 fn merge(mine: &[Entry], theirs: &[Entry], seen: &mut Seen, shown: &Seen) -> Bucket {
     let is_expiring_share =
         |entry: &Entry| entry.ends != NEVER && !entry.content().share.is_empty();
-    // They may not know that the share's deadline was extended.
+    // Keep an expiring share if the other replica has not seen every share of its value, because it
+    // may not know that the deadline was extended.
     let is_protected = |share: &Entry| {
         let is_unseen = |one: &Entry| !one.is_gone && !shown.contains(one.dot());
         let mut siblings = mine.iter().filter(|one| is_same_value(one, share));
@@ -101,7 +104,7 @@ fn merge(mine: &[Entry], theirs: &[Entry], seen: &mut Seen, shown: &Seen) -> Buc
         };
         merged.extend(stays.cloned());
     }
-    // The share expired here, but the value that it belongs to is alive on both replicas.
+    // Restore a share that expired locally if its value is still alive on both replicas.
     for share in theirs.iter().filter(|entry| is_expiring_share(entry)) {
         let is_shared = |one: &Entry| is_same_value(one, share) && one.find_in(theirs).is_some();
         if let Ok(at) = merged.binary_search_by(|one| one.name().cmp(&share.name()))

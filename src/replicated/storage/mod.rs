@@ -5,10 +5,10 @@
 //! replicas compare to find where they differ.
 //!
 //! A deleted or expired value leaves a tombstone for one minute, so that older writes that arrive
-//! late lose against it. Correctness does not depend on tombstones: see `seen`.
+//! late lose against it. Correctness depends on the causal context, not on tombstones.
 //!
-//! The cost of a write or an expiry is logarithmic in the size of the map. No application code runs
-//! under its locks.
+//! The cost of a write or an expiry is logarithmic in the number of entries. No application code
+//! runs under the locks.
 
 mod join;
 mod shard;
@@ -39,12 +39,13 @@ const LEAVES_PER_SHARD: usize = LEAVES / SHARDS;
 /// The memory limit for tombstones. Above it, no new ones are kept.
 const GONE_BYTES_MAX: usize = 16 << 20;
 
-/// The entries with one hash, sorted by key and share name.
+/// The entries with one hash, sorted by key and share ID.
 pub(super) type Bucket = SmallVec<[Entry; 2]>;
 
 /// The number of entries for each pair of deadline and hash, except those that never expire.
 type Deadlines = BTreeMap<(u64, u64), u32>;
 
+/// The entries of one replica.
 #[derive(Debug)]
 pub(crate) struct Map {
     shards: Box<[RwLock<Shard>]>,
@@ -54,7 +55,7 @@ pub(crate) struct Map {
     cleared: AtomicU64,
     count: AtomicUsize,
     bytes: AtomicUsize,
-    /// The bytes of all tombstones.
+    /// The total size of all tombstones.
     gone: AtomicUsize,
     history: Option<History>,
 }
@@ -67,7 +68,7 @@ const fn shard_of(hash: u64) -> usize {
     leaf_of(hash) / LEAVES_PER_SHARD
 }
 
-/// The first and the last hash of a leaf.
+/// Returns the first and last hash of a leaf.
 pub(super) const fn hashes_of(leaf: usize) -> (u64, u64) {
     let first = (leaf as u64) << (u64::BITS - LEAF_BITS);
     (first, first | (u64::MAX >> LEAF_BITS))
@@ -90,12 +91,13 @@ impl Map {
         self.history.as_ref()
     }
 
-    /// The number of values, including expired ones that [`expire`](Self::expire) has not removed.
+    /// Returns the number of values, including expired ones that [`expire`](Self::expire) has not
+    /// yet removed.
     pub(super) fn len(&self) -> usize {
         self.count.load(Relaxed)
     }
 
-    /// The size of the values that [`len`](Self::len) counts.
+    /// Returns the size of the values that [`len`](Self::len) counts.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
@@ -141,7 +143,7 @@ impl Map {
         result
     }
 
-    /// Removes the entries of a key that `is_it` selects, from a hash range within one leaf.
+    /// Removes the entries of a key that match `predicate`, from a hash range within one leaf.
     pub(super) fn take(&self, hashes: (u64, u64), key: &[u8], is_it: impl Fn(&Entry) -> bool) {
         let goes = |entry: &Entry| entry.key() == key && is_it(entry);
         let shard = self.read(shard_of(hashes.0));
@@ -152,8 +154,8 @@ impl Map {
         }
     }
 
-    /// Applies a write. Returns the record of the replaced entry, or the stamp of a later write
-    /// that stays in place.
+    /// Applies a write and returns the record of the entry that it replaced, if any. If the stored
+    /// entry is at least as new, keeps it and returns its stamp as the error.
     pub(super) fn put(&self, entry: Entry) -> Result<Option<Dot>, Stamp> {
         self.edit(entry.hash, |bucket| self.put_into(bucket, entry))
     }
@@ -211,13 +213,13 @@ impl Map {
         drop_later((deadlines, removed));
     }
 
-    /// The earliest time at which [`expire`](Self::expire) has work to do.
+    /// Returns the earliest time at which [`expire`](Self::expire) has work to do.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.deadlines().first_key_value().map(|(&(ends, _), _)| ends)
     }
 
     /// Turns expired values into tombstones and discards old tombstones, for at most `limit`
-    /// hashes. Passes the record of each discarded entry to `forgotten`. Returns whether more are
+    /// hashes. Passes the record of each discarded entry to `on_discard`. Returns whether more are
     /// due.
     pub(super) fn expire(&self, now: u64, limit: usize, mut forgotten: impl FnMut(Dot)) -> bool {
         let next = || {
@@ -242,17 +244,17 @@ impl Map {
         next().is_some()
     }
 
-    /// The fingerprint of a leaf.
+    /// Returns the fingerprint of a leaf.
     pub(super) fn print(&self, leaf: usize) -> u64 {
         self.prints(leaf / LEAVES_PER_SHARD)[leaf % LEAVES_PER_SHARD]
     }
 
-    /// The fingerprints of the leaves in one of the 64 groups.
+    /// Returns the fingerprints of the leaves in one of the 64 groups.
     pub(super) fn prints(&self, group: usize) -> [u64; LEAVES_PER_SHARD] {
         self.read(group).prints()
     }
 
-    /// Passes the live entries in a hash range to `take`, one hash at a time, until it returns
+    /// Passes the live entries in a hash range to `visit`, one hash at a time, until it returns
     /// `false`.
     pub(super) fn walk(
         &self,
@@ -354,7 +356,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Half of the keys share a leaf, as the fields of a large map do.
+    /// Returns a hash that puts half of the keys in one leaf, like the fields of a large map.
     fn hash_of(key: u16) -> u64 {
         if key.is_multiple_of(2) { mix(key.into()) } else { u64::from(key / 4) }
     }

@@ -18,7 +18,8 @@ pub(super) struct Shard {
     prints: Option<Box<[u64; LEAVES_PER_SHARD]>>,
 }
 
-/// Holds the hashes from `first` up to the next chunk's. Entries with one hash share a chunk.
+/// The entries with hashes from `first` up to the next chunk's. Entries with one hash share a
+/// chunk.
 #[derive(Debug, Default)]
 struct Chunk {
     /// Zero in the first chunk.
@@ -62,7 +63,8 @@ impl Shard {
         (self.entries_from(at, hash), self.chunks.get(at + 1).map(|chunk| chunk.first))
     }
 
-    /// Replaces the entries with a hash, and changes their leaf's fingerprint by `print`.
+    /// Replaces the entries with a hash, and XORs `fingerprint_delta` into their leaf's
+    /// fingerprint.
     pub(super) fn replace(
         &mut self,
         hash: u64,
