@@ -52,7 +52,7 @@
 #![forbid(unsafe_code)]
 
 mod cache;
-mod calls;
+mod client;
 #[cfg(feature = "file")]
 mod file;
 #[cfg(any(feature = "postgres", feature = "redis"))]

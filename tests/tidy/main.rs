@@ -117,9 +117,9 @@ fn store_layers() -> Vec<Layer> {
         layer("redis").only(&["store"]),
         layer("sql").only(&["store"]),
         layer("suite").only(&["store", "memory"]),
-        layer("calls").only(&["store"]),
+        layer("client").only(&["store"]),
         layer("follow").only(&["redis"]),
-        layer("cache").only(&["store", "memory", "calls"]),
+        layer("cache").only(&["store", "memory", "client"]),
         layer("presets").only(&["redis", "sql", "cache"]),
     ]
 }

@@ -9,12 +9,12 @@ use tokio::time::{MissedTickBehavior, interval};
 use weft::{CacheBuilder, CacheError, Codec, LoadingBuilder};
 
 use super::compare::Differences;
-use super::doubts::Doubts;
+use super::in_doubt::Doubts;
 use super::order::{Order, Scope};
-use super::owed::{Owed, Writer};
 use super::rows::{FromStore, Rows, TagsOf};
+use super::write_behind::{Owed, Writer};
 use super::{Shared, StoredCache};
-use crate::calls::Calls;
+use crate::client::Calls;
 use crate::store::Store;
 
 /// The default timeout of a store call.

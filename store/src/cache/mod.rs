@@ -5,18 +5,18 @@
 //! | `builder` | Configuration |
 //! | `rows` | Encoding, decoding and the loader |
 //! | `order` | Per-key ordering of writes |
-//! | `owed` | The write path and the write-behind queue |
-//! | `doubts` | Invalidation after writes with an unknown outcome |
+//! | `write_behind` | The write path and the write-behind queue |
+//! | `in_doubt` | Invalidation after writes with an unknown outcome |
 //! | `warm_up` | Preloading |
 //! | `compare` | Consistency check |
 
 mod builder;
 mod compare;
-mod doubts;
+mod in_doubt;
 mod order;
-mod owed;
 mod rows;
 mod warm_up;
+mod write_behind;
 
 #[cfg(test)]
 mod tests;
@@ -34,9 +34,9 @@ use weft::{CodecError, EntryOptions, LoadingCache, PublishError, Written};
 pub use self::builder::StoredBuilder;
 use self::compare::Differences;
 pub use self::compare::{Compared, Comparison, Difference};
-use self::owed::Writer;
 use self::rows::Rows;
 pub use self::warm_up::{WarmUp, WarmedUp};
+use self::write_behind::Writer;
 use crate::store::{Change, StoreError};
 
 /// A read-through, write-through cache in front of a [`Store`](crate::Store).

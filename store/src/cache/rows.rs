@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use weft::{Answer, Codec, CodecError, EntryOptions, Load, Loader};
 
-use super::owed::Owed;
-use crate::calls::Calls;
+use super::write_behind::Owed;
+use crate::client::Calls;
 use crate::store::{StoreError, Stored};
 
 /// What a value is to be found by besides its key.

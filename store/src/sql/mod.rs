@@ -5,11 +5,11 @@
 
 mod batch;
 mod errors;
-#[cfg(any(feature = "mysql", feature = "sqlite"))]
-mod listed;
 #[cfg(feature = "mysql")]
 mod mysql;
 mod operations;
+#[cfg(any(feature = "mysql", feature = "sqlite"))]
+mod param_lists;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod session;

@@ -7,8 +7,8 @@ use sqlx::mysql::{MySqlDatabaseError, MySqlRow};
 use sqlx::{AssertSqlSafe, Executor as _, MySql, MySqlConnection, MySqlPool, Row as _};
 
 use super::batch::{Batch, NewRow};
-use super::listed::{ROW_OVERHEAD, impl_statements, split};
 use super::operations::impl_store;
+use super::param_lists::{ROW_OVERHEAD, impl_statements, split};
 use super::session::{Session, Sessions, Setup};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Sqlite, SqliteConnection, SqlitePool};
 
 use super::batch::Batch;
-use super::listed::impl_statements;
 use super::operations::impl_store;
+use super::param_lists::impl_statements;
 use super::session::{Session, Sessions, Setup};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};

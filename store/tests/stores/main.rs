@@ -3,7 +3,7 @@
 mod adapters;
 mod cluster;
 mod file;
-mod follow;
+mod follow_postgres;
 mod follow_redis;
 mod followers;
 mod order;

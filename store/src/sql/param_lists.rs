@@ -45,8 +45,8 @@ macro_rules! impl_statements {
             use sqlx::{AssertSqlSafe, Pool, QueryBuilder};
 
             use super::batch::NewRow;
-            use super::listed::{READ_BYTES_MAX, push_list, split};
             use super::operations::{Row, SWEEP_ROWS_MAX};
+            use super::param_lists::{READ_BYTES_MAX, push_list, split};
 
             impl SqlStore<Pool<$database>> {
                 async fn select_keys(

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep};
 use weft::Cache;
 
 use super::Saved;
-use super::doubts::{Doubts, KeySet};
+use super::in_doubt::{Doubts, KeySet};
 use super::order::{Claim, Order, wait_for_turn};
-use crate::calls::{Calls, RETRY_AFTER};
+use crate::client::{Calls, RETRY_AFTER};
 use crate::store::{Change, StoreError, Stored};
 
 /// Total bytes of queued keys and values.

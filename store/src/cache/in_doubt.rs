@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use weft::Cache;
 
 use super::order::Claim;
-use crate::calls::{Calls, RETRY_AFTER, Write};
+use crate::client::{Calls, RETRY_AFTER, Write};
 use crate::store::Change;
 
 /// Keys that await invalidation. Beyond this, the whole namespace is invalidated instead.
