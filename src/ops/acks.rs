@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use weft_proto::id::{Label, PeerName, Seq};
 use weft_proto::wire::note::{Priority, Targets};
 
-use super::invalidate::Refusal;
+use super::refusal::Refusal;
 use crate::mailbox::{
     ACKS_MAX, AckPlace, AckReport, AckRequest, AckResult, Request, TokenRequests, Wanted,
 };

@@ -7,14 +7,15 @@ mod forward;
 mod invalidate;
 mod lease;
 mod message;
+mod refusal;
 
 pub(crate) use self::acks::acks_of;
 pub use self::acks::{Ack, AckError, Acked, Acks, Missing};
 #[cfg(feature = "regions")]
 pub(crate) use self::forward::pass_on;
 pub use self::invalidate::Invalidate;
-#[cfg(feature = "regions")]
-pub(crate) use self::invalidate::Refusal;
 pub(crate) use self::invalidate::{Named, Target};
 pub use self::lease::{Lease, LeaseCall};
 pub use self::message::Message;
+#[cfg(feature = "regions")]
+pub(crate) use self::refusal::Refusal;

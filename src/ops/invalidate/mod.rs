@@ -14,10 +14,10 @@ use weft_proto::id::{Label, PeerName};
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-pub(crate) use self::dropped::Refusal;
 pub(crate) use self::request::{Named, Target};
 use self::request::{Request, Text, What};
 use super::acks::Acked;
+use super::refusal::Refusal;
 use crate::publish::{Call, Portion, Publishing, Room};
 use crate::types::{ConsistencyToken, PublishError};
 

@@ -14,7 +14,7 @@ use weft_proto::limits::TARGETS_MAX;
 use weft_proto::wire::note::{Note, Priority, Targets};
 use weft_proto::wire::record::RecordKind;
 
-use super::dropped::Refusal;
+use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, Slots};
 use crate::registry::{AnyCache, Changing, Invalidation, Registry, Space};
 use crate::trace;
