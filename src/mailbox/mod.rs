@@ -7,10 +7,6 @@
 mod ack_log;
 mod acks;
 
-pub use self::ack_log::{AckEvent, AckEvents};
-pub(crate) use self::ack_log::{AckLog, AckResult};
-pub(crate) use self::acks::{AckPlace, AckReport, AckRequest, Wanted};
-
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicBool;
@@ -20,13 +16,16 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::oneshot;
+use weft_cache::sync::{Home, woken};
+use weft_cache::{BootTime, TimeSource};
 use weft_proto::event::Marks;
 use weft_proto::id::{Label, Namespace, Origin, PeerId};
 use weft_proto::wire::note::Targets;
 
+pub use self::ack_log::{AckEvent, AckEvents};
+pub(crate) use self::ack_log::{AckLog, AckResult};
+pub(crate) use self::acks::{AckPlace, AckReport, AckRequest, Wanted};
 use crate::types::{Behind, ConsistencyToken, PublishError};
-use weft_cache::sync::{Home, woken};
-use weft_cache::{BootTime, TimeSource};
 
 /// Requests that wait for the loop, or for records to arrive. Beyond it they are refused.
 const REQUESTS_MAX: usize = 4_096;

@@ -11,6 +11,8 @@ use std::time::Duration;
 use futures_util::future::{Either, poll_immediate, select};
 use thiserror::Error;
 use tokio::sync::oneshot;
+use weft_cache::TimeSource;
+use weft_cache::sync::woken;
 use weft_proto::id::{Label, PeerName, Seq};
 use weft_proto::wire::note::{Priority, Targets};
 
@@ -20,8 +22,6 @@ use crate::mailbox::{
 };
 use crate::registry::Registry;
 use crate::types::PublishError;
-use weft_cache::TimeSource;
-use weft_cache::sync::woken;
 
 /// Unless the caller says otherwise.
 const PATIENCE_DEFAULT: Duration = Duration::from_secs(30);

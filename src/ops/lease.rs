@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use weft_cache::{LEASES_MAX, LeaseRefused};
 use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
@@ -14,7 +15,6 @@ use super::invalidate::Target;
 use crate::publish::{Call, Portion, Publishing, Room, Slots};
 use crate::registry::Invalidation;
 use crate::types::{PublishError, check_tag};
-use weft_cache::{LEASES_MAX, LeaseRefused};
 
 /// The longest lifetime: what lives longer needs nobody to keep it alive.
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);

@@ -12,6 +12,7 @@ mod token_waits;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use weft_cache::BootTime;
 use weft_proto::event::{Arrival, Flush, FlushReason, Output, Via};
 use weft_proto::id::{KeyHasher, Namespace};
 use weft_proto::member::{MemberEvent, MemberState};
@@ -26,7 +27,6 @@ use crate::publish::{PublishQueue, WRITES_PATIENCE};
 use crate::registry::{Discovery, Registry};
 use crate::replicated::{Holder, Published, Spaces};
 use crate::rpc::serve_tokens;
-use weft_cache::BootTime;
 
 /// Receive calls in one turn and port, of up to 32 system buffers each: enough to drain a burst, few
 /// enough that a flood does not starve sending.

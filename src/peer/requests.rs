@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use weft_cache::BootTime;
 use weft_proto::event::Marks;
 use weft_proto::id::{Origin, Seq};
 use weft_proto::node::Node;
@@ -20,7 +21,6 @@ use crate::mailbox::{ACKS_MAX, AckRequest, Request, TokenRequests};
 use crate::registry::Registry;
 use crate::rpc::Questions;
 use crate::types::{ConsistencyToken, TOKEN_MARKS_MAX};
-use weft_cache::BootTime;
 
 /// The number of sleepers at which cancelled ones are removed. Each of the others holds one of the
 /// [`ACKS_MAX`] acknowledgement slots, so a cleanup frees at least half.

@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use pollster::block_on;
+use weft_cache::sync::contained;
 
 use super::queue::Room;
 use crate::types::PublishError;
-use weft_cache::sync::contained;
 
 /// How much of a call one attempt may perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

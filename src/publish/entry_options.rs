@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
 use weft_proto::limits::TAG_BYTES_MAX;
 
 use super::publisher::Publisher;
 use crate::types::{PublishError, check_tag};
-use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
 
 /// Tags that are hashed without taking memory for it: one more than the most there can be, so that
 /// one too many is seen.

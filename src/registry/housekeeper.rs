@@ -10,12 +10,13 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use super::Registry;
-use crate::log;
 use weft_cache::BootTime;
 use weft_cache::sync::atomic::Ordering::Relaxed;
 use weft_cache::sync::atomic::{AtomicBool, AtomicU64};
 use weft_cache::sync::{Worker, collect_rest, fences_lost};
+
+use super::Registry;
+use crate::log;
 
 /// How long it sleeps without a cache. Making one wakes it.
 const ASLEEP: Duration = Duration::from_secs(3_600);
@@ -105,8 +106,9 @@ fn work(registry: &Weak<Registry>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use weft_cache::Horizon;
+
+    use super::*;
 
     #[test]
     fn an_operator_is_told_of_housekeeping_that_is_late() {

@@ -16,11 +16,6 @@ mod housekeeper;
 mod namespace;
 mod resumption;
 
-pub(crate) use self::any_cache::{AnyCache, Changing, Invalidation, OwnChange};
-pub(crate) use self::discovery::Discovery;
-pub(crate) use self::namespace::Space;
-pub(crate) use self::resumption::{Resumption, State};
-
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,16 +29,20 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Wea
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use weft_cache::sync::{DECODES, ask_again_for_threads, drops_state};
+use weft_cache::{CacheStats, Horizon, NoMemory, TimeSource};
 use weft_proto::id::Namespace;
 use weft_proto::shards::{ShardSet, Touched};
 
+pub(crate) use self::any_cache::{AnyCache, Changing, Invalidation, OwnChange};
 use self::discovery::Discovered;
+pub(crate) use self::discovery::Discovery;
 use self::housekeeper::Housekeeper;
+pub(crate) use self::namespace::Space;
+pub(crate) use self::resumption::{Resumption, State};
 use crate::mailbox::TokenRequests;
 use crate::rpc::Handlers;
 use crate::types::{CacheError, Figure, NAMESPACES_MAX, NamespaceError, Scopes};
-use weft_cache::sync::{DECODES, ask_again_for_threads, drops_state};
-use weft_cache::{CacheStats, Horizon, NoMemory, TimeSource};
 
 /// A thread that is later than this may be gone.
 const LATE_MIN: Duration = Duration::from_secs(1);

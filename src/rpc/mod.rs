@@ -12,18 +12,17 @@ mod handlers;
 mod message;
 mod token_check;
 
+#[cfg(feature = "regions")]
+use tokio::sync::oneshot;
+#[cfg(feature = "regions")]
+use weft_proto::id::{Namespace, PeerId};
+
 pub(crate) use self::endpoint::Questions;
 pub(crate) use self::handlers::{Handlers, Listener, Question};
 pub(crate) use self::message::any_question;
 #[cfg(feature = "regions")]
 pub(crate) use self::token_check::has_reached;
 pub(crate) use self::token_check::serve_tokens;
-
-#[cfg(feature = "regions")]
-use tokio::sync::oneshot;
-#[cfg(feature = "regions")]
-use weft_proto::id::{Namespace, PeerId};
-
 #[cfg(feature = "regions")]
 use crate::mailbox::{Ask, Request, TokenRequests};
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
+use weft_cache::{InvalidPattern, NoMemory};
 use weft_proto::id::InvalidName;
 use weft_proto::limits::{KEY_BYTES_MAX, REASON_BYTES_MAX, TAG_BYTES_MAX};
 use weft_proto::wire::note::Note;
 
 use super::policy::PolicyError;
-use weft_cache::{InvalidPattern, NoMemory};
 
 /// The maximum number of caches that one mesh can have at a time in a process.
 ///

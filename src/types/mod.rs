@@ -6,6 +6,8 @@ mod policy;
 mod scope;
 mod token;
 
+use weft_proto::id::KeyHash;
+
 #[cfg(feature = "json")]
 pub use self::codec::Json;
 #[cfg(feature = "postcard")]
@@ -21,8 +23,6 @@ pub(crate) use self::scope::Scopes;
 pub use self::scope::{InvalidScope, Scope};
 pub(crate) use self::token::TOKEN_MARKS_MAX;
 pub use self::token::{Behind, ConsistencyToken, InvalidToken};
-
-use weft_proto::id::KeyHash;
 
 /// A custom metric, as `(name, value, description)`. See [`Cache::show_figures`].
 ///

@@ -30,6 +30,7 @@ use crossbeam::utils::CachePadded;
 use thiserror::Error;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
+use weft_cache::sync::Home;
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::time::Times;
 use weft_proto::wire::note::{Note, Priority};
@@ -37,7 +38,6 @@ use weft_proto::wire::record::{Record, RecordKind};
 
 use super::change::Change;
 use crate::types::PublishError;
-use weft_cache::sync::Home;
 
 /// The most there can be: a gigabyte of records without their keys.
 pub(crate) const QUEUE_RECORDS_MAX: usize = 1 << 24;
