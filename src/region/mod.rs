@@ -140,8 +140,7 @@ impl Carried {
 /// Returns `true` if records of this kind only invalidate entries, so that they can safely be
 /// reordered or applied twice.
 const fn only_drops(kind: RecordKind) -> bool {
-    use RecordKind::{Cascade, Key, Namespace, Pattern, Prefix, Tag};
-    matches!(kind, Key | Cascade | Tag | Prefix | Pattern | Namespace)
+    !matches!(kind, RecordKind::Lease | RecordKind::Message | RecordKind::Value | RecordKind::Push)
 }
 
 /// Bugs that can be injected into gateways, to test the simulator's invariant checkers.

@@ -149,9 +149,8 @@ impl Wanted {
                 text_is(&|text| Pattern::new(text).map_or(true, |pattern| pattern.matches(key)))
             }
             (RecordKind::Lease, _) => text_is(&|text| !LeaseRecord::only_keeps(text)),
-            // The keys that these records cover cannot be determined here.
-            (RecordKind::Tag | RecordKind::Cascade | RecordKind::Namespace, _)
-            | (RecordKind::Prefix | RecordKind::Pattern, _) => true,
+            // The keys that other records cover cannot be determined here.
+            _ => true,
         }
     }
 

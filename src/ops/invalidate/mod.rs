@@ -106,7 +106,8 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
         Self::broad(target, RecordKind::Pattern, &pattern)
     }
 
-    fn broad(target: Target<'a>, kind: RecordKind, text: &K) -> Self {
+    /// Creates an invalidation of the entries that `text` names, as interpreted by `kind`.
+    pub(crate) fn broad(target: Target<'a>, kind: RecordKind, text: &K) -> Self {
         Self::new(target, What::Broad(kind, Some(Text::from_slice(text.as_ref()))))
     }
 
