@@ -11,21 +11,21 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use weft_cache::sync::woken;
 
-/// Events kept for readers that are slow.
+/// The number of events buffered for slow subscribers.
 const EVENTS_MAX: usize = 1_024;
 
-/// How waiting for acknowledgements ended.
+/// The outcome of a wait for acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckResult {
-    /// As many as were wanted came in time.
+    /// Enough acknowledgements arrived in time.
     Met,
-    /// They did not.
+    /// The wait timed out.
     Unconfirmed,
-    /// Whoever waited has given up.
+    /// The caller cancelled the wait.
     Abandoned,
-    /// It was refused before anything was published.
+    /// The call was rejected before anything was published.
     Refused,
-    /// A peer that was missing has confirmed after all.
+    /// A missing peer acknowledged after the timeout.
     Late,
 }
 
@@ -67,9 +67,9 @@ pub enum AckEvent {
     Lagged(u64),
 }
 
-/// Counts of acknowledgements, and the last events for those who watch them.
+/// Outcome counters and the event channel for acknowledgement waits.
 pub(crate) struct AckLog {
-    /// Callers who wait.
+    /// The number of waits in progress.
     pub(super) waiting: AtomicUsize,
     counts: [AtomicU64; AckResult::ALL.len()],
     events: broadcast::Sender<AckEvent>,
@@ -87,14 +87,14 @@ impl AckLog {
         self.counts[result as usize].fetch_add(1, Relaxed);
     }
 
-    /// Tells readers, if there are any.
+    /// Broadcasts an event if there are subscribers.
     pub(crate) fn tell(&self, event: impl FnOnce() -> AckEvent) {
         if self.events.receiver_count() > 0 {
             let _ = self.events.send(event());
         }
     }
 
-    /// Callers who wait, and how often waiting ended how.
+    /// Returns the number of waits in progress and the count of each outcome.
     pub(crate) fn counts(&self) -> (u64, Vec<(&'static str, u64)>) {
         let count = |(result, name)| (name, self.counts[result as usize].load(Relaxed));
         (self.waiting.load(Relaxed) as u64, AckResult::ALL.into_iter().map(count).collect())

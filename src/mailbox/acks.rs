@@ -10,49 +10,49 @@ use weft_proto::wire::note::{Priority, Targets};
 
 use super::ack_log::AckLog;
 
-/// Who has to have confirmed.
+/// The acknowledgements that a wait requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    /// So many peers; `None` for every member that is live when the record is numbered.
+    /// The number of peers, or `None` for every member that is live when the record gets its
+    /// sequence number.
     pub(crate) peers: Option<usize>,
-    /// In so many zones.
+    /// The number of distinct zones.
     pub(crate) zones: usize,
 }
 
-/// What the loop is asked.
+/// A request to wait for acknowledgements.
 #[derive(Debug)]
 pub(crate) struct AckRequest {
-    /// When it is enough.
     pub(crate) wanted: Wanted,
-    /// Who counts; all, if there are none.
+    /// The peers that count, or `None` for all.
     pub(crate) targets: Option<Arc<Targets>>,
-    /// The record, by the boot and the number of its stream; `None` for the last that was queued.
+    /// The record's generation and sequence number, or `None` for the last record queued.
     pub(crate) record: Option<(u64, Seq)>,
-    /// With a high one, only what went ahead is waited for.
+    /// With high priority, the wait covers only high-priority records.
     pub(crate) priority: Priority,
-    /// From when the record is numbered.
+    /// Measured from when the record gets its sequence number.
     pub(crate) patience: Duration,
-    /// Whether the record itself asks for confirmations.
+    /// Whether the record itself requests acknowledgements.
     pub(crate) is_urgent: bool,
-    /// Dropped when there can't be an answer any more.
+    /// Dropped if the wait is interrupted.
     pub(crate) answer: oneshot::Sender<AckReport>,
-    /// Held until nobody waits.
+    /// Held until the wait ends.
     pub(crate) place: AckPlace,
 }
 
-/// What the loop answers.
+/// The result of an [`AckRequest`].
 #[derive(Debug)]
 pub(crate) struct AckReport {
     pub(crate) boot: u64,
     pub(crate) seq: u64,
-    /// Names, zones, and after how long.
+    /// The name, zone and latency of each peer that acknowledged.
     pub(crate) by: Vec<(PeerName, Label, Duration)>,
-    /// Names, and whether they are live.
+    /// The name of each missing peer, and whether it is live.
     pub(crate) missing: Vec<(PeerName, bool)>,
     pub(crate) is_met: bool,
 }
 
-/// A place among those who wait for acknowledgements.
+/// A permit for one acknowledgement wait, released on drop.
 #[derive(Debug)]
 pub(crate) struct AckPlace(pub(crate) Arc<AckLog>);
 

@@ -27,30 +27,29 @@ pub(crate) use self::ack_log::{AckLog, AckResult};
 pub(crate) use self::acks::{AckPlace, AckReport, AckRequest, Wanted};
 use crate::types::{Behind, ConsistencyToken, PublishError};
 
-/// Requests that wait for the loop, or for records to arrive. Beyond it they are refused.
+/// The maximum number of requests in the mailbox. Further ones are rejected.
 const REQUESTS_MAX: usize = 4_096;
-/// Callers who wait for acknowledgements. Beyond it they are refused before they publish.
+/// The maximum number of acknowledgement waits. Further calls are rejected before they publish.
 pub(crate) const ACKS_MAX: usize = 4_096;
 
-/// What the loop is asked.
+/// A request to the event loop.
 pub(crate) enum Request {
-    /// A token for everything that was queued before this.
+    /// Issues a token that covers all records queued before this request.
     Issue(oneshot::Sender<ConsistencyToken>),
-    /// As this, for everything that is applied here.
+    /// Like `Issue`, but the token also covers everything that this peer has applied.
     IssueWhole(oneshot::Sender<ConsistencyToken>),
-    /// A question for another peer.
+    /// Sends an RPC request.
     Ask(Ask),
-    /// The answer to one of another peer.
+    /// Sends the response to an incoming RPC request.
     Answer(Of, Vec<u8>),
-    /// How far each stream is applied; nothing from a joiner.
+    /// Returns the applied position of each stream, or `None` while the peer is joining.
     Marks(oneshot::Sender<Option<Marks>>),
-    /// To say who has applied everything that was queued before this.
+    /// Waits for acknowledgements of all records queued before this request.
     Ack(AckRequest),
-    /// To say when all of a token is applied; dropped when that is not so at the deadline.
+    /// Calls `on_reached` once the token is reached, or drops it at the deadline.
     Reach {
-        /// What has to be applied.
         token: ConsistencyToken,
-        /// On the loop's clock.
+        /// Measured on the event loop's clock.
         deadline: BootTime,
         reached: OnReached,
     },
@@ -61,48 +60,47 @@ pub(crate) enum Request {
 /// Called by the event loop when a token is reached, and dropped without a call if it is not.
 pub(crate) type OnReached = Box<dyn FnOnce() + Send>;
 
-/// A question for another peer.
+/// An outgoing RPC request.
 #[derive(Debug)]
 pub(crate) struct Ask {
-    /// This peer may ask itself, too.
+    /// The responder, which may be this peer.
     pub(crate) to: PeerId,
     pub(crate) namespace: Namespace,
     pub(crate) question: Vec<u8>,
-    /// Dropped when there can't be an answer any more.
+    /// Dropped if the request fails.
     pub(crate) answer: oneshot::Sender<Vec<u8>>,
 }
 
-/// Which question of which process.
+/// The requester and its request ID.
 pub(crate) type Of = (Origin, u64);
 
-/// A member, as far as it takes to know who can be named, and who can confirm.
+/// The details of a member that are needed to validate targets and acknowledgement quorums.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownMember {
     pub(crate) id: PeerId,
     pub(crate) zone: Label,
     pub(crate) is_own: bool,
-    /// Whether it is live, and another than this peer.
+    /// Whether the member can acknowledge records: it is live and is not this peer.
     pub(crate) confirms: bool,
 }
 
-/// Where requests lie until the loop takes them.
+/// The queue of requests that wait for the event loop.
 pub(crate) struct TokenRequests {
     requests: Mutex<Vec<Request>>,
     closed: AtomicBool,
     waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// Callers who wait for acknowledgements, and what became of others.
     acks: Arc<AckLog>,
-    /// Who could be named, or give some, or be asked.
+    /// The members that can be targeted, can acknowledge records or can receive RPCs.
     pub(super) members: ArcSwap<Vec<KnownMember>>,
-    /// What tokens say that they are of.
+    /// The region that issued tokens are labelled with.
     region: OnceLock<Label>,
-    /// Where the loop is.
+    /// The process that runs the event loop, for detecting forks.
     home: Home,
 }
 
 impl TokenRequests {
-    /// For a mesh of one process, where everything is applied at once, or one whose loop is yet to
-    /// start.
+    /// Creates a mailbox without an event loop. In a standalone mesh it stays that way, because
+    /// every change is applied immediately.
     pub(crate) fn new() -> Self {
         let (requests, closed) = (Mutex::new(Vec::new()), AtomicBool::new(false));
         Self {
@@ -116,41 +114,42 @@ impl TokenRequests {
         }
     }
 
-    /// A loop starts. `waker` makes it look here; it remembers a call that comes before it sleeps.
+    /// Attaches the event loop. `waker` wakes it, and must not lose a call made just before it
+    /// sleeps.
     pub(crate) fn open(&self, waker: Box<dyn Fn() + Send + Sync>) {
-        // Called once, by the one loop of the mesh; another would be told of nothing.
+        // Called once, because a mesh has only one event loop.
         let _ = self.waker.set(waker);
     }
 
-    /// Regions are separate, and this is ours.
+    /// Sets this peer's region, if regions are separate meshes.
     pub(crate) fn set_region(&self, region: Label) {
-        // Once, before the mesh starts.
+        // Called once, before the mesh starts.
         let _ = self.region.set(region);
     }
 
-    /// The region whose tokens these are, where regions are separate.
+    /// Returns the region that issues this peer's tokens, if regions are separate.
     pub(crate) fn region(&self) -> Option<&str> {
         self.region.get().map(Label::as_str)
     }
 
-    /// What was asked since the last call. For the loop.
+    /// Takes all queued requests. Called by the event loop.
     pub(crate) fn take(&self) -> Vec<Request> {
         std::mem::take(&mut self.requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The loop has ended: nothing is answered any more.
+    /// Fails all queued and future requests, because the event loop has ended.
     pub(crate) fn close(&self) {
-        self.closed.store(true, Release); // partner: `ask`
-        // Callers that asked before are told by the end of their channels.
+        self.closed.store(true, Release); // Pairs with the load in `is_closed`.
+        // Dropping the queued requests closes their reply channels.
         drop(self.take());
     }
 
-    /// Members came or went. For the loop.
+    /// Replaces the member list. Called by the event loop.
     pub(crate) fn set_members(&self, members: Vec<KnownMember>) {
         self.members.store(Arc::new(members));
     }
 
-    /// How many live peers there are to confirm anything, and the zones that they name.
+    /// Returns the number of targeted peers that can acknowledge, and their zones.
     pub(super) fn who_confirms(&self, targets: Option<&Targets>) -> (usize, BTreeSet<Label>) {
         let members = self.members.load();
         let meant = |member: &&KnownMember| {
@@ -164,41 +163,40 @@ impl TokenRequests {
         )
     }
 
-    /// Whether a peer is known; in a mesh of one everybody is.
+    /// Returns `true` if `peer` is a known member. A standalone mesh accepts any peer.
     pub(super) fn knows_peer(&self, peer: PeerId) -> bool {
         !self.has_loop() || self.members.load().iter().any(|member| member.id == peer)
     }
 
-    /// Whether any peer names this zone; as [`knows_peer`](Self::knows_peer).
+    /// Returns `true` if a known member is in `zone`. A standalone mesh accepts any zone.
     pub(super) fn knows_zone(&self, zone: &Label) -> bool {
         let names = |member: &KnownMember| !zone.as_str().is_empty() && member.zone == *zone;
         !self.has_loop() || self.members.load().iter().any(names)
     }
 
-    /// A place for somebody who will publish something and wait for acknowledgements of it.
-    /// Returns `None` if [`ACKS_MAX`] callers are waiting already.
+    /// Reserves a slot for an acknowledgement wait, before its record is published. Returns `None`
+    /// if [`ACKS_MAX`] callers are waiting already.
     pub(super) fn place_for_ack(&self) -> Option<AckPlace> {
         let more = |acks| (acks < ACKS_MAX).then_some(acks + 1);
         self.acks.waiting.fetch_update(Relaxed, Relaxed, more).ok()?;
         Some(AckPlace(Arc::clone(&self.acks)))
     }
 
-    /// What became of acknowledgements.
     pub(crate) fn ack_log(&self) -> &AckLog {
         &self.acks
     }
 
-    /// Whether there is a loop, and so others to hear of anything.
+    /// Returns `true` if an event loop is attached, and so there may be other peers.
     pub(super) fn has_loop(&self) -> bool {
         self.waker.get().is_some()
     }
 
-    /// Whether the loop, if there is one, is in this process.
+    /// Returns `false` in a fork of the process that created the mailbox.
     pub(super) fn is_here(&self) -> bool {
         self.home.is_here()
     }
 
-    /// Whether there is a loop, and it runs.
+    /// Returns `true` if an event loop is attached and running.
     pub(crate) fn is_open(&self) -> bool {
         self.has_loop() && !self.is_closed()
     }
@@ -207,19 +205,19 @@ impl TokenRequests {
         self.closed.load(Acquire) || !self.is_here()
     }
 
-    /// False when too much waits already, or the loop has ended; for who has a place, only the latter.
+    /// Queues a request. Returns `false` if no event loop is running or the mailbox is full.
     pub(crate) fn ask(&self, request: Request) -> bool {
-        // Those have a place, or there is somebody for whom they are.
+        // These are bounded elsewhere: by a reserved slot, or by the incoming RPC that they answer.
         let has_place = matches!(request, Request::Ack(_) | Request::Answer(..));
         let max = if has_place { usize::MAX } else { REQUESTS_MAX };
         let Some(waker) = self.waker.get() else { return false };
-        // In a fork the lock may be held for ever.
+        // In a fork, the lock may be held forever.
         if !self.is_here() {
             return false;
         }
         {
             let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-            // Asked under the lock: `close` empties the list after it has set this.
+            // Checked under the lock, because `close` sets the flag and then drains the queue.
             if self.is_closed() || requests.len() >= max {
                 return false;
             }
@@ -229,16 +227,16 @@ impl TokenRequests {
         true
     }
 
-    /// A token for everything published here before.
+    /// Returns a token that covers everything this peer has published so far.
     ///
-    /// # Errors
-    /// [`PublishError::Closed`] once the loop has ended, [`PublishError::Backpressure`] when too
-    /// many ask.
+    /// Fails with [`PublishError::Closed`] if the event loop has ended, and with
+    /// [`PublishError::Backpressure`] if the mailbox is full.
     pub(crate) async fn issue(&self) -> Result<ConsistencyToken, PublishError> {
         self.issue_by(Request::Issue).await
     }
 
-    /// As [`issue`](Self::issue), for everything that is applied here too, whoever wrote it and when.
+    /// Like [`issue`](Self::issue), but also covers every record that this peer has applied,
+    /// whatever its origin and age.
     pub(super) async fn issue_whole(&self) -> Result<ConsistencyToken, PublishError> {
         self.issue_by(Request::IssueWhole).await
     }
@@ -262,8 +260,8 @@ impl TokenRequests {
         Ok(token.issued_in(self.region.get().cloned()))
     }
 
-    /// Ends after `time`, by the loop's clock: nobody here has a timer of his own. Never, where the loop
-    /// can't be asked.
+    /// Sleeps for `duration` on the event loop's clock, which needs no async runtime. Never
+    /// completes if the mailbox rejects the request.
     pub(super) async fn sleep(&self, clock: &TimeSource, time: Duration) {
         let end = Duration::from_nanos(clock.now().as_nanos()) + time;
         let end = BootTime::from_nanos(u64::try_from(end.as_nanos()).unwrap_or(u64::MAX));
@@ -274,10 +272,8 @@ impl TokenRequests {
         let _ = woken(elapsed).await;
     }
 
-    /// Waits until all of a token is applied here.
-    ///
-    /// # Errors
-    /// [`Behind`] when it is not by `deadline`, on the loop's clock.
+    /// Waits until this peer has reached `token`. Fails with [`Behind`] at `deadline`, which is
+    /// measured on the event loop's clock.
     pub(crate) async fn reach(
         &self,
         token: &ConsistencyToken,
@@ -298,7 +294,7 @@ impl TokenRequests {
 
 impl fmt::Debug for TokenRequests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TokenRequests").field("closed", &self.closed).finish_non_exhaustive()
+        f.debug_struct("Mailbox").field("closed", &self.closed).finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Acknowledgements: waits until other peers have applied the records that this peer published.
 //!
 //! This file holds the caller's side. A requirement that the live members cannot meet is rejected
-//! before anything is published. `ack_service` tracks the acknowledgements in the event loop.
+//! before anything is published. `peer::ack_waits` tracks the acknowledgements in the event loop.
 
 use std::fmt;
 use std::pin::{Pin, pin};
@@ -23,12 +23,11 @@ use crate::mailbox::{
 use crate::registry::Registry;
 use crate::types::PublishError;
 
-/// Unless the caller says otherwise.
 const PATIENCE_DEFAULT: Duration = Duration::from_secs(30);
-/// Whatever the caller says.
+/// Longer timeouts are clamped to this.
 const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// Boxed: who waits for a round trip does not mind.
+/// A boxed future. The allocation is negligible next to a network round trip.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A builder that waits until other peers have applied an invalidation or earlier records.
@@ -81,7 +80,7 @@ pub struct Acked<'a> {
 }
 
 impl<'a> Acked<'a> {
-    /// For everything that was published before.
+    /// Creates a wait for all records published so far.
     pub(crate) fn new(registry: &Registry, peers: Option<usize>) -> Self {
         Self {
             publish: None,
@@ -95,7 +94,7 @@ impl<'a> Acked<'a> {
         }
     }
 
-    /// For what `publish` publishes, by those whom it concerns.
+    /// Makes the wait run `publish` first, and count only acknowledgements from `targets`.
     pub(super) fn of(
         self,
         publish: Boxed<'a, Result<(), PublishError>>,
@@ -147,7 +146,7 @@ impl<'a> Acked<'a> {
             return Err(AckError::ZeroTimeout);
         }
         let (live, zones) = self.requests.who_confirms(self.targets.as_deref());
-        // Of all that are live: where others are expected, nobody is not everybody.
+        // A wait for all members needs at least one, unless the mesh is standalone.
         let wanted = self.wanted.peers.unwrap_or_else(|| usize::from(self.requests.has_loop()));
         if wanted > live {
             return Err(AckError::TooFewPeers { wanted, live });
@@ -171,7 +170,7 @@ impl<'a> Acked<'a> {
         if let Some(mut publish) = publish {
             match poll_immediate(&mut publish).await {
                 Some(published) => published?,
-                // There is no room. Nobody else has a timer here that would need no runtime.
+                // The queue is full. Use the event loop's timer, which needs no async runtime.
                 None => match select(publish, pin!(requests.sleep(&time, patience))).await {
                     Either::Left((published, _)) => published?,
                     Either::Right((_, _publish)) => return Err(refusal.time_out().into()),
@@ -179,7 +178,7 @@ impl<'a> Acked<'a> {
             }
         }
         if !requests.has_loop() {
-            return Ok(Acks::default()); // in a mesh of one all peers have it
+            return Ok(Acks::default()); // a standalone mesh has no other peers
         }
         let (answer, report) = oneshot::channel();
         let record = None;
@@ -195,10 +194,10 @@ impl<'a> Acked<'a> {
     }
 }
 
-/// Who has applied a record by now, and who has not.
+/// Returns the peers that have and have not applied a record so far.
 ///
-/// # Errors
-/// [`AckError::Interrupted`] when this peer's stream has another boot, [`AckError::TooMany`].
+/// Fails with [`AckError::Interrupted`] if `boot` is not this peer's current generation, or with
+/// [`AckError::TooMany`].
 pub(crate) async fn acks_of(
     requests: &TokenRequests,
     boot: u64,
@@ -206,10 +205,10 @@ pub(crate) async fn acks_of(
 ) -> Result<(Acks, Vec<Missing>), AckError> {
     let place = reserve_slot(requests)?;
     let (answer, report) = oneshot::channel();
-    // More than there can be, in no time: so the answer is who there is.
+    // An unreachable quorum with a zero timeout reports the current state immediately.
     let wanted = Wanted { peers: Some(usize::MAX), zones: 0 };
     let (record, patience) = (Some((boot, Seq(seq))), Duration::ZERO);
-    // It waits for nothing that is queued.
+    // High priority, so that the query does not wait for queued normal records.
     let (targets, priority, is_urgent) = (None, Priority::High, false);
     let request =
         AckRequest { wanted, targets, record, priority, patience, is_urgent, answer, place };
@@ -359,7 +358,7 @@ pub enum AckError {
     Interrupted,
 }
 
-/// Names for a message.
+/// Formats missing peers for an error message.
 struct Names<'a>(&'a [Missing]);
 
 impl fmt::Display for Names<'_> {

@@ -13,17 +13,16 @@ use crate::publish::{Call, Outgoing, Portion, Publisher, Publishing, Room};
 use crate::registry::{AnyCache, Changing, Invalidation, Registry};
 use crate::types::PublishError;
 
-/// See [`pass_on`].
+/// The pending call created by [`forward`].
 pub(crate) struct PassOn<'a> {
     registry: &'a Registry,
     publisher: &'a Publisher,
     records: VecDeque<Outgoing>,
 }
 
-/// Publishes records in their order, and waits while the queue is full.
+/// Publishes `records` in order, waiting while the queue is full.
 ///
-/// # Errors
-/// [`PublishError::Closed`]; the first ones may be published.
+/// If this fails with [`PublishError::Closed`], some of the records may have been published.
 pub(crate) fn pass_on<'a>(
     registry: &'a Registry,
     publisher: &'a Publisher,
@@ -54,7 +53,7 @@ impl Call for PassOn<'_> {
                 }
             };
             match cache {
-                // It only passes through this region.
+                // The record is only in transit through this region.
                 _ if record.note.as_ref().is_some_and(|note| note.targets.is_some()) => {}
                 Some(cache) => drop_here(cache, record),
                 None => self.registry.resumption().unheard_of(name),
@@ -74,7 +73,7 @@ impl Call for PassOn<'_> {
     }
 }
 
-/// Does what other peers will.
+/// Applies a record to the local cache, as other peers will when they receive it.
 fn drop_here(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
     let Outgoing { kind, hash, text, note, others, .. } = record;
     let soft = note.as_ref().is_some_and(|note| note.soft);

@@ -16,7 +16,7 @@ use crate::publish::{Call, Portion, Publishing, Room, Slots};
 use crate::registry::Invalidation;
 use crate::types::{PublishError, check_tag};
 
-/// The longest lifetime: what lives longer needs nobody to keep it alive.
+/// The maximum lifetime. Data that lives longer has no use for renewals.
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const _: () = assert!(LIFETIME_MAX.as_millis() <= u32::MAX as u128);
 
@@ -80,7 +80,7 @@ pub struct Lease<'a> {
     name: Box<[u8]>,
 }
 
-/// What is said of a lease.
+/// An operation on a lease.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Grant(Duration),
@@ -219,7 +219,8 @@ impl<'a> LeaseCall<'a> {
         })
     }
 
-    /// Completes a dropped revocation without waiting, with the fallbacks of a dropped invalidation.
+    /// Completes a dropped revocation without waiting, using the same fallbacks as a dropped
+    /// invalidation.
     #[cold]
     fn revoke_dropped(&self) -> Result<(), PublishError> {
         let publisher = self.target.publisher;
@@ -265,7 +266,7 @@ impl Drop for LeaseCall<'_> {
     }
 }
 
-/// As it travels, in whole milliseconds.
+/// Validates a lifetime and truncates it to whole milliseconds, as on the wire.
 fn checked(lifetime: Duration) -> Result<Duration, PublishError> {
     if (Duration::from_millis(1)..=LIFETIME_MAX).contains(&lifetime) {
         return Ok(lifetime - Duration::from_nanos(u64::from(lifetime.subsec_nanos()) % 1_000_000));

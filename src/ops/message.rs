@@ -12,7 +12,7 @@ use crate::publish::{Call, Outgoing, Portion, Publisher, Publishing, Room};
 use crate::registry::Registry;
 use crate::types::PublishError;
 
-/// A key and a message together: what one record carries, less the length of the key.
+/// The maximum combined size of a key and a message: a record's text minus the key's length prefix.
 const MESSAGE_BYTES_MAX: usize = KEY_BYTES_MAX - size_of::<u16>();
 
 /// A pending message to the watchers of a key, returned by [`Mesh::publish`](crate::Mesh::publish).
@@ -38,7 +38,7 @@ const MESSAGE_BYTES_MAX: usize = KEY_BYTES_MAX - size_of::<u16>();
 #[must_use = "the message is not sent until you `.await` this or call `try_now` or `blocking`"]
 pub struct Message<'a> {
     publisher: &'a Publisher,
-    /// Or why there is none.
+    /// The record, or the validation error to return when the message is sent.
     record: Result<Outgoing, PublishError>,
 }
 

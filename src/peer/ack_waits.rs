@@ -18,36 +18,36 @@ use weft_proto::wire::note::Targets;
 
 use crate::mailbox::{AckEvent, AckLog, AckPlace, AckReport, AckRequest, AckResult, Wanted};
 
-/// How often those are looked for who have stopped waiting.
+/// The interval between scans for cancelled waits.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Records that somebody has waited for in vain, whose late confirmations are still told; for this long.
+/// The number of timed-out records for which late acknowledgements are reported, and for how long.
 const LATE_MAX: usize = 1_024;
 const LATE_FOR: Duration = Duration::from_secs(10 * 60);
 
-/// Where a waiter is: the number it waits for, and one of its own.
+/// The sequence number that a waiter waits for, and a unique ID.
 type Place = (Seq, u64);
 
-/// Who waits, and how far members have confirmed.
+/// The pending acknowledgement waits of a peer.
 #[derive(Debug, Default)]
 pub(super) struct AckWaits {
     waiting: BTreeMap<Place, Waiter>,
     deadlines: BTreeSet<(Instant, Place)>,
-    /// The members that were live when somebody last began to wait, ascending.
+    /// The members that were live when the latest wait began, sorted by ID.
     live: Arc<[PeerId]>,
-    /// Whose stream the numbers are of.
+    /// The stream that the sequence numbers belong to.
     origin: Option<Origin>,
-    /// Tells apart those who wait for the same number.
+    /// The last waiter ID assigned.
     places: u64,
     looked_at: Instant,
-    /// What was not confirmed in time.
+    /// Records whose wait timed out.
     late: BTreeMap<Seq, Late>,
 }
 
-/// A record that somebody has waited for in vain.
+/// A record whose wait timed out.
 #[derive(Debug)]
 struct Late {
     since: Instant,
-    /// When somebody was told that it was not confirmed.
+    /// When the timeout was reported.
     ended: Instant,
     missing: BTreeSet<PeerId>,
     log: Arc<AckLog>,
@@ -56,15 +56,15 @@ struct Late {
 #[derive(Debug)]
 struct Waiter {
     wanted: Wanted,
-    /// Who counts; all, if there are none.
+    /// The peers that count, or `None` for all.
     targets: Option<Arc<Targets>>,
-    /// Only wants to know how things stand.
+    /// Whether the caller only queries the current state instead of waiting.
     looks: bool,
     since: Instant,
     deadline: Instant,
-    /// Who was live when it began.
+    /// The members that were live when the wait began.
     live: Arc<[PeerId]>,
-    /// Those of them that it still waits for, where it waits for all.
+    /// The members that have not acknowledged yet, if the wait requires all of them.
     awaited: BTreeSet<PeerId>,
     by: Vec<(PeerName, Label, Duration)>,
     peers: BTreeSet<PeerId>,
@@ -77,7 +77,7 @@ impl Waiter {
     fn is_met(&self) -> bool {
         let has_peers = match self.wanted.peers {
             Some(peers) => self.peers.len() >= peers,
-            // Nobody is not everybody.
+            // An empty set of live members does not satisfy a wait for all.
             None => self.awaited.is_empty() && !self.live.is_empty(),
         };
         has_peers && self.zones.len() >= self.wanted.zones
@@ -101,11 +101,12 @@ impl AckWaits {
         self.waiting.is_empty() && self.late.is_empty()
     }
 
-    /// Somebody waits for a record that has been numbered.
+    /// Starts a wait for the record with sequence number `seq`.
     pub(super) fn begin(&mut self, node: &mut Node, now: Now, seq: Seq, request: AckRequest) {
         self.follow(node);
         if self.is_idle() {
-            // Nobody waited for these, and who confirmed them may be gone. What still counts is asked for below.
+            // Discard acknowledgements that accumulated while idle, because their peers may be
+            // gone. Those that still count are read below.
             drop(node.take_risen());
         }
         let AckRequest { wanted, targets, record, patience, is_urgent, answer, place, .. } =
@@ -144,18 +145,18 @@ impl AckWaits {
         let place = (seq, self.places);
         self.deadlines.insert((deadline, place));
         self.waiting.insert(place, waiter);
-        // They may have confirmed it before anybody asked.
+        // Some peers may have acknowledged the record before the wait began.
         for (peer, _) in node.confirmations().filter(|&(_, upto)| upto >= seq) {
             self.confirm(node, now, peer, place..=place);
         }
         self.end_those_met(place..=place);
-        // A batch that is urgent asks by itself.
+        // An urgent batch already requests acknowledgements.
         if !self.waiting.is_empty() {
             node.ask_for_confirmations(now, !is_urgent);
         }
     }
 
-    /// Takes in what has been confirmed, and ends what has waited for too long.
+    /// Processes new acknowledgements and expires overdue waits.
     pub(super) fn serve(&mut self, node: &mut Node, now: Now) {
         if self.is_idle() {
             return;
@@ -194,7 +195,7 @@ impl AckWaits {
         }
     }
 
-    /// Whoever has said goodbye serves nothing any more, so nobody waits for it.
+    /// Stops waiting for members that have left the mesh, since they serve no more values.
     fn excuse_those_that_left(&mut self, node: &Node) {
         if self.waiting.values().all(|waiter| waiter.wanted.peers.is_some()) {
             return;
@@ -207,7 +208,7 @@ impl AckWaits {
         self.end_those_met((Seq(0), 0)..=(Seq(u64::MAX), u64::MAX));
     }
 
-    /// A peer has confirmed what somebody has waited for in vain.
+    /// Reports acknowledgements from `peer` for records whose wait has timed out.
     fn confirm_late(&mut self, node: &Node, now: Now, peer: PeerId, range: RangeInclusive<Seq>) {
         let boot = node.origin().boot.0;
         for (seq, late) in self.late.range_mut(range) {
@@ -220,7 +221,8 @@ impl AckWaits {
         }
     }
 
-    /// With another stream the numbers mean nothing any more: who waits is told by the end of its channel.
+    /// Discards all waits if this peer has started a new stream, in which their sequence numbers
+    /// are meaningless. Callers see their channels close.
     fn follow(&mut self, node: &Node) {
         if self.origin != Some(node.origin()) {
             let places = self.places;
@@ -228,7 +230,7 @@ impl AckWaits {
         }
     }
 
-    /// A peer has confirmed what those wait for who are in `range`.
+    /// Credits an acknowledgement from `peer` to the waiters in `range`.
     fn confirm(&mut self, node: &Node, now: Now, peer: PeerId, range: RangeInclusive<Place>) {
         let Some(member) = node.member(peer) else { return };
         for (_, waiter) in self.waiting.range_mut(range) {
@@ -272,14 +274,15 @@ impl AckWaits {
         let _ = waiter.answer.send(report);
     }
 
-    /// When somebody's patience ends, or somebody is to be excused.
+    /// Returns the earliest timeout or the next periodic scan, if any wait is pending.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let patience = self.deadlines.first().map(|&(deadline, _)| deadline);
         patience.map(|deadline| deadline.min(self.looked_at + LOOK_EVERY))
     }
 }
 
-/// Who was live when somebody began to wait, and has not confirmed since; and whether it still is.
+/// Returns the members that were live when the wait began and have not acknowledged, each with
+/// whether it is still live.
 fn missing(node: &Node, live: &BTreeSet<PeerId>, waiter: &Waiter) -> Vec<(PeerName, bool)> {
     let missing = waiter.live.iter().filter(|peer| !waiter.peers.contains(peer));
     let named = |&peer| Some((node.member(peer)?.name.clone(), live.contains(&peer)));

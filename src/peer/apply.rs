@@ -23,13 +23,13 @@ impl Peer {
         self.apply_now(driver);
     }
 
-    /// Applies what arrived together at once: the caches are told once for each stretch of one
-    /// namespace.
+    /// Applies all pending batches. Consecutive key invalidations in one namespace are combined
+    /// into a single call to its cache.
     pub(super) fn apply_now(&mut self, driver: &mut impl Driver) {
         if self.arrivals.is_empty() {
             return;
         }
-        // First: who asks a cache for them must not find the old value behind it.
+        // Update replicas first, so that a cache miss cannot reload the old value from them.
         if !self.holder.is_idle() {
             // Times to live count from this reading. An earlier one would end them early.
             self.holder.applied(&self.node, &self.arrivals, driver.now());
@@ -38,7 +38,8 @@ impl Peer {
         let Self { registry, hasher, hashes, .. } = self;
         let mut open: Option<(&str, Arc<dyn AnyCache>)> = None;
         for arrival in &self.arrivals {
-            // A lease that was kept alive before this peer came may be over: the next keep-alive says more.
+            // A lease renewed before this peer joined may have expired since. Skip such renewals
+            // and wait for the next one.
             let is_past = self.node.is_past(arrival.origin, arrival.first);
             let is_over = |text: &[u8]| is_past && LeaseRecord::only_keeps(text);
             arrival.body.for_each_run(|Run { namespace, kind, records, note }| {
@@ -47,7 +48,7 @@ impl Peer {
                 }
                 let targets = note.as_ref().and_then(|note| note.targets.as_ref());
                 let is_meant = targets.is_none_or(|targets| targets.include(own, zone));
-                // It may have been meant for the process before.
+                // During a warm restart, the record may have targeted the previous process.
                 if !is_meant && !registry.resumption().is_awaited() {
                     return;
                 }
@@ -87,7 +88,8 @@ impl Peer {
                     }
                     _ => {}
                 }
-                // In their order: what is made of a key's old value, after what comes now, would stay.
+                // Apply pending keys first. Otherwise a value derived from a key's old value, after
+                // the invalidation below, would survive.
                 cache.apply(Invalidation::Keys(hashes));
                 hashes.clear();
                 match (kind, records) {
@@ -123,7 +125,7 @@ impl Peer {
     }
 }
 
-/// Ends a stretch of one namespace: its cache, if there is one, drops what was gathered.
+/// Applies the key hashes collected for one namespace to its cache, if there is one.
 fn drop_keys(open: Option<(&str, Arc<dyn AnyCache>)>, hashes: &mut Vec<u64>) {
     if let Some((_, cache)) = open {
         cache.apply(Invalidation::Keys(hashes));
@@ -131,7 +133,7 @@ fn drop_keys(open: Option<(&str, Arc<dyn AnyCache>)>, hashes: &mut Vec<u64>) {
     hashes.clear();
 }
 
-/// Drops keys whose values the mesh holds.
+/// Invalidates the keys that replicated value records change.
 fn drop_values(cache: &dyn AnyCache, texts: &[Vec<u8>], hasher: &KeyHasher, hashes: &mut Vec<u64>) {
     for text in texts {
         match ValueRecord::read(text) {
@@ -143,17 +145,18 @@ fn drop_values(cache: &dyn AnyCache, texts: &[Vec<u8>], hasher: &KeyHasher, hash
     }
 }
 
-/// Drops keys whose new values came with them, and gives the cache these.
+/// Passes pushed values to the cache, which invalidates or replaces their keys.
 fn take_pushes(
     cache: &Arc<dyn AnyCache>,
     texts: &[Vec<u8>],
     hasher: &KeyHasher,
     hashes: &mut Vec<u64>,
 ) {
-    // In their order: what was dropped before may have been stored anew.
+    // Apply pending keys first, because a key invalidated earlier may have been written again.
     cache.apply(Invalidation::Keys(hashes));
     hashes.clear();
-    // Of a key that has changed more than once the newest will do, and has an older one to replace.
+    // If a key changed several times, push only its newest value, while the cache still has an
+    // older one to replace.
     let mut newest: BTreeMap<&[u8], PushRecord<'_>> = BTreeMap::new();
     for text in texts {
         let Some(push) = PushRecord::read(text) else {

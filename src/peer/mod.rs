@@ -28,71 +28,71 @@ use crate::registry::{Discovery, Registry};
 use crate::replicated::{Holder, Published, Spaces};
 use crate::rpc::serve_tokens;
 
-/// Receive calls in one turn and port, of up to 32 system buffers each: enough to drain a burst, few
-/// enough that a flood does not starve sending.
+/// The maximum number of receive calls per port and iteration, each for up to 32 system buffers.
+/// Enough to drain a burst, but low enough that a flood cannot starve sending.
 const RECEIVES_PER_TURN: usize = 8;
-/// Records taken from the queue in one turn: some milliseconds of work at most.
+/// The maximum number of records dequeued per iteration, which is a few milliseconds of work.
 const RECORDS_PER_TURN: usize = 16_384;
 
-/// What a peer needs from outside, during a turn.
+/// The clock and I/O that a peer uses during an iteration.
 pub(crate) trait Driver {
-    /// This moment.
+    /// Returns the current time.
     fn now(&self) -> Now;
 
-    /// Hands over what one look at a port brings; false when there was nothing.
+    /// Polls a port once and passes each datagram to `on_datagram`. Returns `false` if none was
+    /// waiting.
     fn receive(&mut self, via: Via, take: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool;
 
-    /// Takes a packet.
+    /// Sends a packet.
     fn send(&mut self, to: Destination, packet: &[u8]);
 
-    /// Called after a turn's last packet.
+    /// Called after the last packet of an iteration.
     fn flush(&mut self) {}
 
-    /// Something happened; what concerns the caches is done already.
+    /// Reports an event. Its effect on the caches has already been applied.
     fn note(&mut self, node: &Node, event: Event<'_>);
 }
 
-/// What a driver is told.
+/// An event that a peer reports to its [`Driver`].
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
     /// Records of other peers were applied, in this order.
     Applied(&'a [Arrival]),
-    /// Own records were numbered.
+    /// This peer's records were assigned sequence numbers.
     Issued(Arrival),
     /// Caches were flushed.
     Flushed(Flush),
     /// Anti-entropy changed values of a replicated namespace without a record.
     Repaired(Namespace),
-    /// Members came or went.
+    /// The membership changed.
     Member(MemberEvent),
     /// A section of the directory arrived.
     Directory(SocketAddr, Vec<u8>),
-    /// The mesh was left; whether a peer confirmed the head.
+    /// The peer left the mesh. The flag is `true` if another peer confirmed its head.
     Left(bool),
 }
 
-/// A peer: its node, and the caches, the queue and the tokens of its process.
+/// A protocol node, together with the caches, publish queue and pending requests of its process.
 pub(crate) struct Peer {
     pub(crate) node: Node,
     registry: Arc<Registry>,
     queue: Arc<PublishQueue>,
     tokens: Tokens,
     hasher: KeyHasher,
-    /// The values that the mesh holds.
+    /// Drives the replicas of this process.
     pub(crate) holder: Holder,
     pub(crate) discovery: Discovery,
-    /// Members came or went, and callers don't know yet.
+    /// Whether the membership changed since the member list was last published to the mailbox.
     members_changed: bool,
-    /// While leaving: until when writes under way are waited for.
+    /// While the peer is leaving, the deadline for in-flight writes.
     leaving: Option<Instant>,
-    /// A bug on purpose: what arrived is applied by the next turn, after those who wait for it were
-    /// answered.
+    /// Injected bug: applies received records one iteration late, after their waiters were woken.
     #[cfg(feature = "planted")]
     pub(crate) applies_late: bool,
-    /// Another: of what others publish, only invalidations of keys are applied.
+    /// Injected bug: ignores all remote records except key invalidations.
     #[cfg(feature = "planted")]
     pub(crate) ignores_broad: bool,
-    // Kept for their memory.
+    // Scratch buffers, reused to avoid allocation.
     packet: Vec<u8>,
     arrivals: Vec<Arrival>,
     hashes: Vec<u64>,
@@ -122,18 +122,20 @@ impl Peer {
         }
     }
 
-    /// One turn: takes what has arrived and what was published, lets time pass, applies, answers,
-    /// sends. To be called when something arrives, when something was published or asked for, and at
-    /// the [deadline](Self::deadline).
+    /// Runs one event loop iteration: receives packets, dequeues records, runs timers, applies the
+    /// results, sends packets and completes requests.
+    ///
+    /// Call this when a packet arrives, when a record or request is queued, and at the
+    /// [deadline](Self::deadline).
     pub(crate) fn turn(&mut self, driver: &mut impl Driver) {
         let moment = driver.now();
         #[cfg(feature = "planted")]
         self.apply_now(driver);
-        // First: from when a namespace was opened on, records count for it.
+        // Must come first, so that a newly opened namespace sees every record from here on.
         self.holder.look(&self.node, moment.at);
         self.receive(moment, driver);
         self.take_records(moment, driver);
-        // Whether anything is due or not: to find out costs as much.
+        // Called unconditionally, because checking for a due timer costs as much.
         self.node.handle_timeout(moment);
         self.take_outputs(moment.at, driver);
         self.holder.drive(&mut self.node, &self.registry, moment.at);
@@ -142,13 +144,13 @@ impl Peer {
             driver.send(to, &self.packet);
         }
         driver.flush();
-        // Closing the last batch made an output, and what followed from datagrams may have too.
+        // Closing the last batch produces an output, and handling datagrams may have left others.
         self.take_outputs(moment.at, driver);
         self.discovery.update(&self.node, &self.registry, self.members_changed, moment);
         for namespace in self.holder.take_unannounced() {
             driver.note(&self.node, Event::Repaired(namespace));
         }
-        // Only after all outputs were carried out: the proof is about what the node has given out.
+        // The horizon covers everything that the node has output, so apply all outputs first.
         self.advance_horizon();
         if std::mem::take(&mut self.members_changed) {
             self.registry.token_requests().set_members(known_members(&self.node));
@@ -158,14 +160,14 @@ impl Peer {
         }
     }
 
-    /// Leaves once all that was published is on its way. Nothing more is taken, and writes that don't
-    /// end have [some time](WRITES_PATIENCE).
+    /// Closes the publish queue, and leaves the mesh once the queue has drained. In-flight writes
+    /// get [`WRITE_DRAIN_TIMEOUT`] to finish.
     pub(crate) fn leave(&mut self, now: Now) {
         self.queue.close();
         self.leaving.get_or_insert(now.at + WRITES_PATIENCE);
     }
 
-    /// The process ends: who publishes or waits for a token is told.
+    /// Simulates process exit, failing all pending publishes and requests.
     #[cfg(feature = "sim")]
     pub(crate) fn end(&mut self) {
         self.queue.end();
@@ -174,9 +176,9 @@ impl Peer {
         self.tokens = Tokens::default();
     }
 
-    /// When something is due by itself.
+    /// Returns the time at which the next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        // While records are queued it is not time that is waited for, but room in the window.
+        // Queued records wait for the send window to open, which needs no timer.
         let writes = self.queue.writes();
         let writes = self.leaving.filter(|_| writes > 0 && self.queue.in_use() == writes);
         let has_pieces = self.holder.is_publishing() && self.node.has_room();
@@ -206,11 +208,12 @@ impl Peer {
         }
     }
 
-    /// Moves records from the queue into the node while the window has room. What does not fit
-    /// stays in the queue, and publishers wait when that is full.
+    /// Moves records from the queue to the node while the send window is open. The rest stay
+    /// queued, which applies backpressure to publishers.
     ///
-    /// The node is told first how much there is: what it says to those who ask how fresh it is waits
-    /// for that. Clock and length are read here, after everything that has arrived was handed in.
+    /// The queue length is reported to the node first, because its responses to freshness queries
+    /// must wait for those records. The clock and the length are read here, after all received
+    /// packets have been handled.
     fn take_records(&mut self, moment: Now, driver: &impl Driver) {
         let queue = &self.queue;
         self.node.handle_queued(driver.now(), queue.queued());
@@ -257,7 +260,7 @@ impl Peer {
                 self.arrivals.push(arrival);
                 continue;
             }
-            // A flush must not overtake what arrived before it, nor the other way round.
+            // Preserve the order of flushes relative to received records.
             self.apply_arrivals(driver);
             let event = match output {
                 Output::Apply(_) => continue,
@@ -293,8 +296,8 @@ impl Peer {
         self.apply_arrivals(driver);
     }
 
-    /// Lets readers rely on what the node has proven. The driver's clock is the readers' own, so
-    /// nothing is converted.
+    /// Publishes the node's horizon to readers. They use the driver's clock, so the instant needs
+    /// no adjustment.
     fn advance_horizon(&mut self) {
         if let Some(proven) = self.node.horizon() {
             self.registry.horizon().advance(BootTime::from_nanos(proven.as_nanos()));
@@ -306,7 +309,7 @@ impl Peer {
     }
 }
 
-/// Who could be named as a target, and who acknowledges what this peer publishes.
+/// Returns the members that can be named as targets or can acknowledge this peer's records.
 fn known_members(node: &Node) -> Vec<KnownMember> {
     let own = node.origin().peer;
     let members = node.members().filter(|(_, state)| *state != MemberState::Left);

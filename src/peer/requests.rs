@@ -25,11 +25,11 @@ use crate::types::{ConsistencyToken, TOKEN_MARKS_MAX};
 /// The number of sleepers at which cancelled ones are removed. Each of the others holds one of the
 /// [`ACKS_MAX`] acknowledgement slots, so a cleanup frees at least half.
 const SLEEPERS_MAX: usize = 2 * ACKS_MAX;
-/// Streams that moved within this time go into a token: what the writer may have seen, and others
-/// may not have yet.
+/// A token includes the streams that advanced within this window: records that the writer may have
+/// seen but other peers may not have received yet.
 const SEEN_LATELY: Duration = Duration::from_secs(60);
 
-/// Requests that can't be answered yet.
+/// Mailbox requests that are still pending.
 #[derive(Default)]
 pub(crate) struct Tokens {
     /// Records taken from the queue since the start, by priority.
@@ -39,7 +39,7 @@ pub(crate) struct Tokens {
     numbered: u64,
     /// For each large write with unpublished fragments, the normal records taken before it.
     fragmented: VecDeque<u64>,
-    /// By priority, each in their order.
+    /// Requests that wait for queued records, with one FIFO queue per priority.
     asked: [AskedInTurn; Priority::COUNT],
     acks: AckWaits,
     questions: Questions,
@@ -50,8 +50,8 @@ pub(crate) struct Tokens {
     sleeps_started: u64,
 }
 
-/// Those who ask for what is queued with one priority, and before it. The first `ready` of them are answered
-/// once what was taken is numbered.
+/// The requests of one priority that wait for queued records. The first `ready` of them are served
+/// once the dequeued records have sequence numbers.
 #[derive(Debug, Default)]
 struct AskedInTurn {
     all: Vec<(Mark, Asked)>,
@@ -69,16 +69,17 @@ impl AskedInTurn {
     }
 }
 
-/// What was queued before somebody asked.
+/// The position in the publish queue at which a request was made.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
-    /// How many records will have been taken then, by priority.
+    /// The total number of records to dequeue, by priority, before the request is ready.
     queued: [u64; Priority::COUNT],
-    /// How many numbers all had when that was so. Others may have gone ahead meanwhile.
+    /// The number of sequence numbers used when the request became ready. This may include later
+    /// records that overtook others.
     numbered: u64,
 }
 
-/// What is wanted once everything that was queued is numbered.
+/// A request that is served once all earlier records have sequence numbers.
 #[derive(Debug)]
 enum Asked {
     Token(oneshot::Sender<ConsistencyToken>),
@@ -87,21 +88,21 @@ enum Asked {
 }
 
 impl Tokens {
-    /// A record was taken from the queue, which gets so many numbers.
+    /// Accounts for a dequeued record that uses `seq_count` sequence numbers.
     pub(crate) fn took(&mut self, priority: Priority, numbers: usize) {
         self.taken[priority as usize] += 1;
         self.numbered += numbers as u64;
         self.mark_ready();
     }
 
-    /// A write was taken from the queue that is published in fragments later. Requests that were
-    /// made after it was queued wait for its last fragment.
+    /// Accounts for a dequeued write that will be published in fragments. Requests made after it
+    /// was queued wait for its last fragment.
     pub(crate) fn took_fragmented(&mut self, priority: Priority) {
         self.fragmented.push_back(self.taken[Priority::Normal as usize]);
         self.took(priority, 0);
     }
 
-    /// A fragment of the oldest such write was published.
+    /// Accounts for one published fragment of the oldest fragmented write.
     pub(crate) fn published_fragment(&mut self, is_last: bool) {
         self.numbered += 1;
         if is_last {
@@ -119,7 +120,7 @@ impl Tokens {
         self.asked.iter_mut().for_each(|asked| asked.mark_ready(&published, self.numbered));
     }
 
-    /// Whether nobody waits for anything.
+    /// Returns `true` if [`serve`](Self::serve) has nothing to do.
     pub(crate) fn is_idle(&self) -> bool {
         self.asked.iter().all(|asked| asked.all.is_empty())
             && self.token_waits.is_idle()
@@ -128,8 +129,8 @@ impl Tokens {
             && self.acks.is_idle()
     }
 
-    /// Takes new requests. `queued` is called after they were taken: everything that was queued
-    /// before a request is counted in it.
+    /// Drains the mailbox. `queued` is called afterwards, so its result includes every record that
+    /// was queued before a request.
     pub(crate) fn accept(
         &mut self,
         requests: &TokenRequests,
@@ -170,12 +171,12 @@ impl Tokens {
         self.mark_ready();
     }
 
-    /// Goes on with questions to other peers, and from them. To be called before packets are sent.
+    /// Drives outgoing and incoming RPCs. Call this before sending packets.
     pub(crate) fn drive_questions(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
         self.questions.drive(node, registry.rpc(), now);
     }
 
-    /// A member says something. Returns false if that is not about questions.
+    /// Handles a message from a member. Returns `false` if it is not an RPC message.
     pub(crate) fn heard(
         &mut self,
         node: &mut Node,
@@ -186,8 +187,8 @@ impl Tokens {
         self.questions.heard(node, registry.rpc(), said, now)
     }
 
-    /// Answers what can be answered. To be called when the node has numbered what it took, and its
-    /// outputs were carried out.
+    /// Completes the requests that are ready. Call this after the node has numbered the dequeued
+    /// records and its outputs have been applied.
     pub(crate) fn serve(&mut self, node: &mut Node, now: Now) {
         if self.asked.iter().any(|asked| asked.ready > 0) {
             let (mut token, mut whole) = (None, None);
@@ -205,8 +206,8 @@ impl Tokens {
                         let _ = answer.send(token.clone());
                     }
                     Asked::Acks(request) => {
-                        // The first ones of all may have gone into an earlier stream. Whoever waits for one
-                        // of these is told by the end of its channel.
+                        // Earlier records may belong to a previous stream of this process. A wait
+                        // for one of those fails, because its channel is dropped.
                         let own = node.origin();
                         let earlier = node.records_issued() - node.applied_of(own).0;
                         let seq = match request.record {
@@ -241,7 +242,7 @@ impl Tokens {
         self.sleepers.insert((deadline, self.sleeps_started), timer);
     }
 
-    /// When somebody's patience ends.
+    /// Returns the earliest timeout of any pending request.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let sleeper = self.sleepers.keys().next().map(|(at, _)| Instant::from_nanos(at.as_nanos()));
         let due =
@@ -250,19 +251,20 @@ impl Tokens {
     }
 }
 
-/// This peer's newest number, and what it has applied of streams that moved lately.
+/// Returns a token with this peer's head and its applied positions in recently active streams.
 fn token_of(node: &Node, now: Now) -> ConsistencyToken {
     let own = node.origin();
     let since = now.at - SEEN_LATELY;
     let mut seen: Vec<_> = node.moved_lately(since).filter(|(_, mark)| mark.0 != own).collect();
-    // The latest to move first: the others have had the most time to arrive everywhere.
+    // Most recent first: older records have had more time to reach every peer.
     seen.sort_by_key(|&(at, _)| std::cmp::Reverse(at));
     let seen = seen.into_iter().map(|(_, mark)| mark);
     let all = std::iter::once((own, node.applied_of(own))).chain(seen);
     ConsistencyToken::new(all.filter(|(_, seq)| seq.0 > 0).take(TOKEN_MARKS_MAX))
 }
 
-/// What the caches here reflect. What is forgotten is applied wherever anybody lives.
+/// Returns a token for everything that the local caches reflect. Forgotten streams are omitted,
+/// because every live peer has applied them.
 fn whole_token_of(node: &Node) -> ConsistencyToken {
     ConsistencyToken::whole(node.greatest_applied().collect())
 }

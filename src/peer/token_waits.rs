@@ -11,10 +11,10 @@ use weft_proto::time::{Instant, Now};
 use crate::mailbox::OnReached;
 use crate::types::ConsistencyToken;
 
-/// Callers who wait for a token's records to arrive. Beyond it they are told that they are behind.
+/// The maximum number of waiters. Further callers fail with `Behind`.
 const WAITING_MAX: usize = 16_384;
 
-/// The mark that a waiter lacks, and a number of its own.
+/// The stream position that a waiter needs, and a unique ID.
 type Place = (Origin, Seq, u64);
 
 struct Waiter {
@@ -26,13 +26,14 @@ struct Waiter {
 /// The callers that are waiting for tokens.
 #[derive(Default)]
 pub(super) struct TokenWaits {
-    /// Not looked at yet.
+    /// Waiters that are due to be checked.
     arrived: Vec<Waiter>,
-    /// Each under one mark that it lacks. Tokens are text from clients, so what they cost must not
-    /// depend on how many wait, but on how many lack what has just been applied.
+    /// Waiters, each indexed by one position that has not been applied yet. Tokens are untrusted
+    /// input, so the work must depend only on how many waiters an advance affects, not on their
+    /// total.
     waiting: BTreeMap<Place, Waiter>,
     deadlines: BTreeSet<(BootTime, Place)>,
-    /// Tells apart those who lack the same. Also: how often anybody was looked at.
+    /// The number of checks so far, which also provides the unique IDs.
     places: u64,
 }
 
@@ -81,7 +82,7 @@ impl TokenWaits {
         }
     }
 
-    /// Tells a waiter that it is as far, or lets it wait for a mark that it lacks.
+    /// Wakes the waiter if its token is reached, and otherwise indexes it by a missing position.
     fn look(&mut self, node: &Node, waiter: Waiter) {
         self.places += 1;
         let mut marks = waiter.token.marks().iter();
@@ -112,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    /// More than anybody honest.
+    /// More waiters than legitimate clients would create.
     const FORGED: u64 = 10_000;
 
     fn node(now: Now) -> Node {
@@ -120,7 +121,7 @@ mod tests {
         Node::new(NodeConfig::new(cluster, name, ([127, 0, 0, 1], 1).into(), Boot(1)), now)
     }
 
-    /// Issues one record.
+    /// Publishes one record.
     fn publish(node: &mut Node, now: Now) {
         let users = Namespace::new("users").unwrap();
         node.publish(now, &Record::key(&users, KeyHash(7)));
@@ -143,7 +144,7 @@ mod tests {
         };
         let mut forged: Vec<_> = (0..FORGED)
             .map(|number| {
-                // Some name streams that are there, some do not.
+                // Half of the tokens name an existing stream.
                 let peer = if number % 2 == 0 { own.peer } else { PeerId(number) };
                 let mark = (Origin { peer, ..own }, Seq(u64::MAX));
                 ask(&mut tokens, vec![(own, Seq(0)), mark], 1_000 + number)
@@ -158,7 +159,7 @@ mod tests {
             tokens.serve(&mut node, at(3));
         }
         assert_eq!(honest.try_recv(), Ok(()));
-        assert!(tokens.places <= looks + 2, "who lacks something else is left alone");
+        assert!(tokens.places <= looks + 2, "waiters for other positions should not be rechecked");
 
         assert_eq!(tokens.deadline(), Some(Instant::from_nanos(1_000)));
         tokens.serve(&mut node, at(1_000 + FORGED / 2 - 1));

@@ -43,7 +43,7 @@ pub trait Call: Sized {
             }
             match room.take() {
                 Some(room) => block_on(room),
-                // Another try: there may have been room in between.
+                // Retry once after subscribing, in case capacity was freed in between.
                 None => room = self.room(),
             }
         }
@@ -66,7 +66,7 @@ impl<C> Publishing<C> {
     }
 }
 
-/// Nothing in it is ever pinned.
+/// No field is structurally pinned.
 impl<C> Unpin for Publishing<C> {}
 
 impl<C: Call> Future for Publishing<C> {
@@ -81,11 +81,11 @@ impl<C: Call> Future for Publishing<C> {
             }
             match room {
                 Some(waits) => {
-                    let waker = contained(cx.waker()); // the loop will call it
+                    let waker = contained(cx.waker()); // the event loop will call this waker
                     ready!(Pin::new(waits).poll(&mut Context::from_waker(&waker)));
                     *room = None;
                 }
-                // Another try: there may have been room in between.
+                // Retry once after subscribing, in case capacity was freed in between.
                 None => *room = call.room(),
             }
         }

@@ -5,39 +5,39 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// What a write expects to find of a key.
+/// The precondition of a conditional write: the fingerprint of the entries with these hashes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     pub(crate) hashes: (u64, u64),
     pub(crate) print: u64,
 }
 
-/// What became of a write.
+/// The outcome of a replicated write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Changed {
-    /// It shows here, and is on its way to the others.
+    /// The write was applied locally and is being replicated.
     Done,
-    /// The key has another value than was expected. Nothing was changed.
+    /// The key does not have the expected value. Nothing was changed.
     Conflict,
-    /// There is no room. Nothing was changed.
+    /// The replica is full. Nothing was changed.
     Full,
-    /// It shows here, but only so many others had it in time.
+    /// The write was applied locally, but only this many other replicas confirmed it in time.
     Uncopied(usize),
-    /// Only so many others hold the namespace. Nothing was changed.
+    /// Only this many other peers replicate the namespace. Nothing was changed.
     TooFewHolders(usize),
 }
 
-/// What the loop has to know of a write beside its record.
+/// The options and reply channel that accompany the record of a replicated write.
 #[derive(Debug)]
 pub(crate) struct Change {
-    /// What must be there for it to happen; anything, if there is none.
+    /// The precondition, or `None` for an unconditional write.
     pub(crate) expects: Option<Expected>,
     /// Whether the write keeps the deadline of the value that it expects.
     pub(crate) keeps_deadline: bool,
-    /// How many others are to have it before its writer is told, and for how long that is waited for.
+    /// The number of other replicas that must confirm the write, and how long to wait for them.
     pub(crate) copies: usize,
     pub(crate) patience: Duration,
-    /// Dropped when nobody will answer.
+    /// Dropped if the event loop ends before the write completes.
     waiting: Mutex<Option<oneshot::Sender<Changed>>>,
 }
 
@@ -51,13 +51,13 @@ impl Change {
         (Self { expects, keeps_deadline, copies, patience, waiting }, outcome)
     }
 
-    /// One that nobody waits for.
+    /// Creates an unconditional write whose outcome is not reported.
     pub(crate) fn unawaited() -> Self {
         let (patience, waiting) = (Duration::ZERO, Mutex::new(None));
         Self { expects: None, keeps_deadline: false, copies: 0, patience, waiting }
     }
 
-    /// Whether its writer waits still.
+    /// Returns `true` if the writer is still waiting for the outcome.
     pub(crate) fn is_awaited(&self) -> bool {
         let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.as_ref().is_some_and(|waiting| !waiting.is_closed())
@@ -66,7 +66,7 @@ impl Change {
     pub(crate) fn tell(&self, changed: Changed) {
         let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(waiting) = waiting {
-            let _ = waiting.send(changed); // whoever waited may have given up
+            let _ = waiting.send(changed); // the writer may have stopped waiting
         }
     }
 }

@@ -8,15 +8,15 @@ use weft_proto::limits::TAG_BYTES_MAX;
 use super::publisher::Publisher;
 use crate::types::{PublishError, check_tag};
 
-/// Tags that are hashed without taking memory for it: one more than the most there can be, so that
-/// one too many is seen.
+/// The size of the stack buffer for tag hashes. It exceeds the limit by one, so that the table can
+/// detect too many tags.
 const HASHED: usize = TAGS_MAX + 1;
 
-/// What can remove a value besides its key.
+/// A way to invalidate an entry other than by its key.
 #[derive(Clone, Debug)]
 enum Tag {
     Named(Box<[u8]>),
-    /// A key that it depends on.
+    /// A key that the entry depends on.
     Key(Box<[u8]>),
     Lease(Box<[u8]>),
 }
@@ -43,7 +43,7 @@ enum Tag {
 pub struct EntryOptions {
     ttl: Option<Duration>,
     tags: Vec<Tag>,
-    /// The length of a tag that can't be.
+    /// The length of the first invalid tag.
     bad_tag: Option<usize>,
 }
 
@@ -89,7 +89,7 @@ impl EntryOptions {
     /// since the load or write began. An entry with several leases is removed when the first one
     /// ends. Each lease counts towards the limit of 64 tags.
     pub fn lease(mut self, name: impl AsRef<[u8]>) -> Self {
-        // Where the cache looks for them.
+        // The table expects leases before other tags.
         self.tags.insert(0, Tag::Lease(name.as_ref().into()));
         self
     }
@@ -113,7 +113,7 @@ impl EntryOptions {
         }
     }
 
-    /// Whether a value is kept as the namespace keeps all.
+    /// Returns `true` if no option overrides the cache's defaults.
     pub(crate) const fn are_default(&self) -> bool {
         self.ttl.is_none() && !self.has_tags()
     }
@@ -122,13 +122,14 @@ impl EntryOptions {
         !self.tags.is_empty()
     }
 
-    /// With this time to live, unless it has one.
+    /// Sets the time to live, unless one is already set.
     pub(crate) fn or_ttl(mut self, ttl: Duration) -> Self {
         self.ttl.get_or_insert(ttl);
         self
     }
 
-    /// In the store's terms; `lease` gives the tag of one that is alive.
+    /// Calls `store` with the options converted for the table. `lease` returns the tag of a lease,
+    /// or `None` if it is not active.
     pub(crate) fn hashed<R>(
         &self,
         publisher: &Publisher,

@@ -24,7 +24,7 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Without a queue nothing is published, and no call waits or is refused.
+    /// Creates a publisher. Without a queue, nothing is published and calls never wait or fail.
     pub(crate) const fn new(queue: Option<Arc<PublishQueue>>, hasher: KeyHasher) -> Self {
         Self { queue, hasher, membership: None }
     }
@@ -39,10 +39,8 @@ impl Publisher {
         self.membership.take()
     }
 
-    /// Places in the queue, if there is a queue. To be taken before the change is applied here.
-    ///
-    /// # Errors
-    /// [`PublishError::Closed`], or [`PublishError::Backpressure`] while the queue has no room.
+    /// Reserves queue slots, or returns `None` if there is no queue. Call this before applying the
+    /// change locally.
     #[inline]
     pub(crate) fn try_reserve(
         &self,
@@ -72,7 +70,7 @@ impl Publisher {
         &self.hasher
     }
 
-    /// Whether there is a loop that publishes.
+    /// Returns `true` if records are published to other peers.
     pub(crate) const fn has_queue(&self) -> bool {
         self.queue.is_some()
     }
@@ -82,18 +80,18 @@ impl Publisher {
         self.queue.iter().for_each(|queue| queue.drop_changes());
     }
 
-    /// Whether the loop is in this process.
+    /// Returns `false` in a fork of the process that runs the event loop.
     pub(crate) fn is_here(&self) -> bool {
         self.queue.as_ref().is_none_or(|queue| queue.is_here())
     }
 
-    /// Records that can wait at a time.
+    /// Returns the capacity of the queue in records.
     #[cfg(feature = "regions")]
     pub(crate) fn capacity(&self) -> usize {
         self.queue.as_ref().map_or(usize::MAX, |queue| queue.capacity())
     }
 
-    /// Has the loop look what there is to do.
+    /// Wakes the event loop.
     pub(crate) fn wake(&self) {
         self.queue.iter().for_each(|queue| queue.wake());
     }
@@ -103,16 +101,14 @@ impl Publisher {
         Self::new(None, self.hasher)
     }
 
-    /// As [`try_reserve`](Self::try_reserve), for a write of so many keys that begins.
-    ///
-    /// # Errors
-    /// As there, and [`PublishError::TooManyWrites`].
+    /// Like [`try_reserve`](Self::try_reserve), for a write of `keys` keys. Can also fail with
+    /// [`PublishError::TooManyWrites`].
     pub(crate) fn try_begin(&self, keys: usize) -> Result<Option<Place>, PublishError> {
         let Some(queue) = &self.queue else { return Ok(None) };
         Ok(Some(queue.try_begin(keys)?))
     }
 
-    /// See [`PublishQueue::room`].
+    /// See [`PublishQueue::wait_for_capacity`].
     pub(crate) fn room(&self) -> Option<Room> {
         self.queue.as_ref().map(|queue| queue.room())
     }
@@ -122,18 +118,18 @@ impl Publisher {
         self.hasher.hash(key)
     }
 
-    /// The tag of everything that was stored as depending on a key. It begins with a byte that no tag of an
-    /// application need have.
+    /// Returns the tag hash of the entries that depend on `key`. The tag starts with a zero byte,
+    /// which application tags are unlikely to do.
     pub(crate) fn dependents(&self, key: KeyHash) -> u32 {
         let mut tag = [0; 1 + size_of::<KeyHash>()];
         tag[1..].copy_from_slice(&key.0.to_le_bytes());
         self.tag(&tag)
     }
 
-    /// What stands for a tag.
+    /// Returns the hash under which the table stores `tag`.
     pub(crate) fn tag(&self, tag: &[u8]) -> u32 {
-        // Truncation: 31 bits will do, and the cache has its leases in the others. Two tags with one hash are
-        // invalidated together.
+        // Truncated to 31 bits, which is enough and leaves the remaining values for leases. Tags
+        // that collide are invalidated together.
         (self.hasher.hash(tag).0 >> (u32::BITS + 1)) as u32
     }
 }

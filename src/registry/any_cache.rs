@@ -13,68 +13,70 @@ use weft_proto::wire::record::RecordKind;
 
 use crate::types::Figure;
 
-/// Which entries of a cache are dropped. Loads and writes of them that are under way are not stored.
+/// The entries to remove from a cache. In-flight loads and writes of those entries are not stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Invalidation<'a> {
-    /// Those with one of these key hashes.
+    /// The entries with these key hashes.
     Keys(&'a [u64]),
-    /// Those that were stored with this tag.
+    /// The entries stored with this tag.
     Tag(&'a [u8]),
-    /// That with this key hash, and then those that were stored as depending on its key.
+    /// The entry with this key hash, followed by the entries that depend on its key.
     Cascade(KeyHash),
-    /// Those that hang on this lease, which is over.
+    /// The entries attached to this lease, which has ended.
     Lease(&'a [u8]),
-    /// Those whose keys begin with these bytes.
+    /// The entries whose keys start with this prefix.
     Prefix(&'a [u8]),
-    /// As `Keys`, for the keys of a group: who looks several up finds all of them, or none.
+    /// Like `Keys`, but atomic: a multi-key read sees either all of the entries or none.
     Group(&'a [u64]),
-    /// Those whose keys it matches.
+    /// The entries whose keys match this pattern.
     Pattern(&'a Pattern),
-    /// Those whose key hash falls into one of these shards.
+    /// The entries whose key hashes fall into these hash shards.
     Shards(&'a ShardSet),
 }
 
 impl Invalidation<'_> {
-    /// Everything.
+    /// All entries.
     pub(crate) const ALL: Self = Self::Shards(&ShardSet::ALL);
 }
 
-/// A cache of any type, as the loop sees it.
+/// A cache with its value type erased.
 pub(crate) trait AnyCache: Any + Send + Sync {
-    /// Asks for the memory that removing this hash will need, without waiting for it.
+    /// Prefetches the memory that removing this hash will access.
     fn prefetch(&self, hash: KeyHash);
-    /// Drops what is named.
+    /// Removes the entries.
     fn apply(&self, invalidation: Invalidation<'_>);
-    /// Marks what is named as stale; drops it where the cache keeps nothing stale.
+    /// Marks the entries as stale, or removes them if the cache does not keep stale values.
     fn soften(&self, invalidation: Invalidation<'_>);
-    /// Another peer has changed a key, and its new value came with that.
+    /// Applies a remote write that carries the key's new value.
     fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>);
-    /// What is dropped next may stay at other peers.
+    /// Records that the next invalidation may not be applied on other peers.
     fn drops_alone(&self);
-    /// A change is applied here, and its record is not queued yet. Returns whether the end of that is to be told.
+    /// Starts a local change whose record is not queued yet. Returns `true` if the caller must call
+    /// [`end_change`](Self::end_change).
     fn begin_change(&self) -> bool;
-    /// It is.
+    /// Ends the change, once its record is queued.
     fn end_change(&self);
-    /// Keeps a lease alive: see `Store::keep_lease`.
+    /// Grants or renews a lease. See `Store::keep_lease`.
     fn keep_lease(&self, name: &[u8], lifetime: Option<Duration>)
     -> Result<Duration, LeaseRefused>;
-    /// Ends all leases: see `Store::end_leases`.
+    /// Ends all leases. See `Store::end_leases`.
     fn end_leases(&self);
-    /// Whether writes of a key alone are published.
+    /// Returns `true` if single-key writes of `key` are published.
     fn publishes(&self, key: &[u8]) -> bool;
-    /// Counts one more handle, unless the last is gone. It is made with one.
+    /// Increments the handle count, which starts at one. Returns `false` if it has already reached
+    /// zero.
     fn add_handle(&self) -> bool;
-    /// Counts one less.
+    /// Decrements the handle count.
     fn drop_handle(&self);
-    /// Does what is due, about a millisecond's work at most. Returns when to come again.
+    /// Does at most about a millisecond of maintenance. Returns the delay until the next call.
     fn housekeep(&self) -> Duration;
     /// See [`CacheStats`].
     fn stats(&self) -> CacheStats;
-    /// What whoever builds on the cache has to show.
+    /// Returns the custom metrics of the layer that is built on this cache.
     fn figures(&self) -> Vec<Figure>;
-    /// The type of its values, for messages.
+    /// Returns the name of the value type, for error messages.
     fn value_type(&self) -> &'static str;
-    /// Whether other peers have nothing to do with it.
+    /// Returns `true` if the cache is not shared with other peers.
     fn is_local(&self) -> bool;
 }
 
@@ -88,8 +90,8 @@ impl dyn AnyCache {
         }
     }
 
-    /// Does what another peer's record says, which is not about one key. Drops everything, where its text means
-    /// nothing to this version.
+    /// Applies a record that selects entries by a text instead of a key hash. Invalidates the whole
+    /// cache if the text cannot be parsed.
     pub(crate) fn apply_text(&self, soft: bool, kind: RecordKind, text: &[u8]) {
         let invalidation = match kind {
             RecordKind::Tag => Invalidation::Tag(text),
@@ -102,14 +104,15 @@ impl dyn AnyCache {
             RecordKind::Lease => match LeaseRecord::read(text) {
                 Some(LeaseRecord { lifetime_ms: 0, name }) => Invalidation::Lease(name),
                 Some(LeaseRecord { lifetime_ms, name }) => {
-                    // Where there is no room it is counted, and what is to hang on it is refused.
+                    // If the lease table is full, the cache counts the refusal and does not store
+                    // entries attached to the lease.
                     let lifetime = Duration::from_millis(lifetime_ms.into());
                     let _ = self.keep_lease(name, Some(lifetime));
                     return;
                 }
                 None => Invalidation::ALL,
             },
-            // What is said of keys and values comes by their hashes.
+            // Callers apply key and value records by hash, so only a full flush is safe here.
             RecordKind::Key
             | RecordKind::Cascade
             | RecordKind::Namespace
@@ -120,7 +123,8 @@ impl dyn AnyCache {
     }
 }
 
-/// A change of a cache, from before it is applied here until its record is queued: no token covers it meanwhile.
+/// A guard held from before a change is applied locally until its record is queued. No consistency
+/// token covers the change during that time.
 pub(crate) struct Changing<'a>(Option<&'a dyn AnyCache>);
 
 impl<'a> Changing<'a> {
@@ -135,7 +139,7 @@ impl Drop for Changing<'_> {
     }
 }
 
-/// The same, where the cache can't be borrowed for so long.
+/// Like [`ChangeGuard`], but owns a reference to the cache.
 pub(crate) struct OwnChange(Option<Arc<dyn AnyCache>>);
 
 impl OwnChange {

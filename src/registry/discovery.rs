@@ -44,7 +44,7 @@ impl Discovery {
         (self.seeds, self.unresolved, self.has_new_seeds) = (seeds, unresolved, true);
     }
 
-    /// Looks for answers, and publishes any change in `registry`.
+    /// Checks which seeds have responded, and publishes any change in `registry`.
     pub(crate) fn update(
         &mut self,
         node: &Node,

@@ -18,32 +18,33 @@ use weft_cache::sync::{Worker, collect_rest, fences_lost};
 use super::Registry;
 use crate::log;
 
-/// How long it sleeps without a cache. Making one wakes it.
+/// The sleep time while there are no caches. Creating one wakes the thread.
 const ASLEEP: Duration = Duration::from_secs(3_600);
-/// How often it looks whether readers have left who hold up what a dropped cache had removed.
+/// The interval between attempts to free entries of dropped caches that readers still pin.
 const REST_EVERY: Duration = Duration::from_secs(1);
-/// Between two pieces of a sweep: it reads much memory, which slows down the other threads.
+/// The pause between two steps of a sweep. Sweeping reads a lot of memory, which slows other
+/// threads down.
 const BREATH: Duration = Duration::from_micros(500);
 
 /// The thread that sweeps the caches of a mesh and frees their memory.
 pub(crate) struct Housekeeper {
     thread: Worker,
-    /// Nanoseconds since the system's boot: when it has to be at work again. Zero before the first
-    /// time.
+    /// When the next run is due, in nanoseconds since boot. Zero before the first wake-up.
     due: AtomicU64,
-    /// The system has no thread for it.
+    /// Whether the last attempt to start the thread failed.
     refused: AtomicBool,
 }
 
 impl Housekeeper {
-    /// Starts with its first work.
+    /// Creates the housekeeper. The thread starts at the first wake-up.
     pub(super) const fn new() -> Self {
         Self { thread: Worker::new(), due: AtomicU64::new(0), refused: AtomicBool::new(false) }
     }
 
-    /// There is something to do.
+    /// Wakes the thread, starting it if necessary.
     pub(super) fn wake(&self, registry: &Arc<Registry>) {
-        // Only when it gets to work is it on time again.
+        // Set only the first due time. Later ones are set by the thread, so that it stays overdue
+        // until it has run.
         let _ = self.due.compare_exchange(0, BootTime::now().as_nanos(), Relaxed, Relaxed);
         let registry = Arc::downgrade(registry);
         let woken = self.thread.wake("weft-housekeep", move || work(&registry));
@@ -55,18 +56,18 @@ impl Housekeeper {
         }
     }
 
-    /// Whether the system has no thread for it.
+    /// Returns `true` if the thread could not be started.
     pub(super) fn is_refused(&self) -> bool {
         self.refused.load(Relaxed)
     }
 
-    /// It will be at work by then.
+    /// Records when the next run is due.
     fn is_due_in(&self, rest: Duration) {
         let due = BootTime::now().as_nanos().saturating_add(rest.as_nanos() as u64);
         self.due.store(due, Relaxed);
     }
 
-    /// For how long it should have been at work, and was not.
+    /// Returns how long the next run is overdue.
     pub(super) fn late(&self) -> Duration {
         match self.due.load(Relaxed) {
             0 => Duration::ZERO,
@@ -98,7 +99,7 @@ fn work(registry: &Weak<Registry>) {
                  which make cache reads slightly slower"
             );
         }
-        // Perhaps the last: then there is nothing left to do.
+        // This may be the last reference, in which case the thread winds down.
         drop(held);
         thread::park_timeout(rest);
     }
@@ -113,13 +114,13 @@ mod tests {
     #[test]
     fn an_operator_is_told_of_housekeeping_that_is_late() {
         let registry = Registry::new(Horizon::unproven());
-        let housekeeper = registry.housekeeper().expect("it keeps its own house");
+        let housekeeper = registry.housekeeper().expect("the registry should have a housekeeper");
         let warns = |seconds: u64| {
             let due = BootTime::now().as_nanos() - seconds * 1_000_000_000;
             housekeeper.due.store(due, Relaxed);
             registry.warnings().iter().any(|text| text.contains("housekeeping is 60 s late"))
         };
-        assert!(!warns(1), "that happens");
+        assert!(!warns(1), "a short delay should not raise a warning");
         assert!(warns(60));
     }
 }

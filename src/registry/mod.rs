@@ -1,7 +1,8 @@
 //! The registry of a mesh's namespaces and caches in this process.
 //!
-//! It resolves a namespace name, from the application or from a peer's record, to the [`Space`] to
-//! publish under and to the type-erased cache, if any, that invalidations apply to.
+//! It resolves a namespace name, from the application or from a peer's record, to the
+//! [`NamespaceRef`] to publish under and to the type-erased cache, if any, that invalidations apply
+//! to.
 //!
 //! Only caches occupy a slot. They are held weakly, so the slot is freed with the last handle.
 //! In-flight records carry their namespace's name and need no state here.
@@ -44,28 +45,29 @@ use crate::mailbox::TokenRequests;
 use crate::rpc::Handlers;
 use crate::types::{CacheError, Figure, NAMESPACES_MAX, NamespaceError, Scopes};
 
-/// A thread that is later than this may be gone.
+/// A housekeeping delay beyond this suggests that the thread has exited.
 const LATE_MIN: Duration = Duration::from_secs(1);
-/// And with this an operator should know: nothing that the threads do takes so long by itself.
+/// Delays beyond this raise a warning. The background threads' own work is always much shorter.
 const LATE_WARNED: Duration = Duration::from_secs(10);
 
-/// A cache, and how its namespace is published.
+/// A registered cache and its namespace.
 struct Row {
     space: Space,
     cache: Weak<dyn AnyCache>,
 }
 
 impl Row {
-    /// To be dropped outside the lock: it may have become the last.
+    /// Returns the cache. Drop it outside the registry's lock, because it may be the last
+    /// reference.
     fn cache(&self) -> Option<Arc<dyn AnyCache>> {
         self.cache.upgrade()
     }
 }
 
-/// In the order of names, which is the same in each run.
+/// Ordered by name, so that iteration is deterministic.
 type Table = BTreeMap<Box<str>, Row>;
 
-/// The caches of one mesh in this process by their names, and what all of them share.
+/// The caches of one mesh in this process, by name, and the state that they share.
 pub(crate) struct Registry {
     table: RwLock<Table>,
     /// Whether the peer has stopped receiving invalidations for good.
@@ -73,19 +75,19 @@ pub(crate) struct Registry {
     horizon: Arc<Horizon>,
     token_requests: Arc<TokenRequests>,
     rpc: Arc<Handlers>,
-    /// To which other regions changes go.
+    /// The rules that select the regions to which changes are forwarded.
     pub(crate) scopes: Scopes,
     /// Whether the member list may be incomplete.
     pub(crate) discovered: ArcSwap<Discovered>,
     /// The current warnings of this peer's gateway, if it runs one.
     pub(crate) gateway_warnings: ArcSwap<Vec<String>>,
-    /// None where somebody else keeps the caches' house.
+    /// `None` if the simulator drives housekeeping.
     housekeeper: Option<Housekeeper>,
-    /// What is known of an earlier process.
+    /// The progress of a warm restart.
     resumption: Resumption,
-    /// What the caches take for time.
+    /// The clock that the caches use.
     time: TimeSource,
-    /// Values to be read, where somebody else decides when.
+    /// Decoding jobs that wait for the simulator to run them.
     #[cfg(feature = "sim")]
     undecoded: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
 }
@@ -110,13 +112,13 @@ impl Registry {
         }
     }
 
-    /// For caches of a mesh of one, in another time than the system's.
+    /// Replaces the system clock, for a standalone mesh.
     pub(crate) fn with_time(self, time: TimeSource) -> Self {
         Self { time, ..self }
     }
 
-    /// For caches in another time than the system's: whoever drives that also keeps their house,
-    /// and no thread is started.
+    /// Creates a registry with a simulated clock. It starts no threads, so the caller must drive
+    /// housekeeping and decoding.
     #[cfg(feature = "sim")]
     pub(crate) fn driven(horizon: Horizon, time: TimeSource) -> Self {
         let mut registry = Self::new(horizon);
@@ -125,7 +127,7 @@ impl Registry {
         registry
     }
 
-    /// Has a value of the application read from bytes, by the thread for that.
+    /// Schedules the decoding of an application value on the decoder thread.
     pub(super) fn decode_soon(&self, decode: impl FnOnce() + Send + 'static) {
         #[cfg(feature = "sim")]
         if self.housekeeper.is_none() {
@@ -135,7 +137,7 @@ impl Registry {
         DECODES.leave(decode);
     }
 
-    /// As that thread does.
+    /// Runs the pending decoding jobs, in place of the decoder thread.
     #[cfg(feature = "sim")]
     pub(crate) fn decode(&self) {
         let waiting =
@@ -143,17 +145,15 @@ impl Registry {
         waiting.into_iter().for_each(|decode| decode());
     }
 
-    /// What the caches take for time.
     pub(crate) fn time(&self) -> TimeSource {
         self.time.clone()
     }
 
-    /// How fresh the caches of this mesh provably are.
+    /// Returns the freshness horizon of this mesh's caches.
     pub(crate) const fn horizon(&self) -> &Arc<Horizon> {
         &self.horizon
     }
 
-    /// Where tokens are asked for.
     pub(crate) const fn token_requests(&self) -> &Arc<TokenRequests> {
         &self.token_requests
     }
@@ -162,20 +162,19 @@ impl Registry {
         &self.rpc
     }
 
-    /// What the caches know of an earlier process.
     pub(crate) const fn resumption(&self) -> &Resumption {
         &self.resumption
     }
 
-    /// There is something to do in the caches' house. Starts the thread that keeps it, if there is none.
+    /// Wakes the housekeeping thread, starting it if necessary.
     pub(super) fn wake_housekeeper(self: &Arc<Self>) {
         if let Some(housekeeper) = &self.housekeeper {
             housekeeper.wake(self);
         }
     }
 
-    /// To be called every second or so: starts the threads that work for the caches anew if they are
-    /// gone, or were refused.
+    /// Restarts background threads that have exited or failed to start. Call this about once a
+    /// second.
     pub(crate) fn look_after_threads(self: &Arc<Self>) {
         if self.housekeeping_late() > LATE_MIN {
             self.wake_housekeeper();
@@ -183,7 +182,7 @@ impl Registry {
         ask_again_for_threads();
     }
 
-    /// For how long the caches' house should have been kept, and was not.
+    /// Returns how long housekeeping is overdue.
     pub(crate) fn housekeeping_late(&self) -> Duration {
         self.housekeeper.as_ref().map_or(Duration::ZERO, Housekeeper::late)
     }
@@ -192,12 +191,12 @@ impl Registry {
         self.housekeeper.as_ref()
     }
 
-    /// Values of this process that panicked as they were dropped.
+    /// Returns the number of value destructors that have panicked in this process.
     pub(crate) fn drop_panics() -> u64 {
         drops_state().panics
     }
 
-    /// What an operator should know of the threads that work for the caches.
+    /// Returns operator warnings about the gateway, forking and the background threads.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::clone(&self.gateway_warnings.load());
         if !self.token_requests.is_here() {
@@ -235,21 +234,23 @@ impl Registry {
         warnings
     }
 
-    /// One round through the caches. Returns when to come again, if there is one.
+    /// Runs housekeeping once on every cache. Returns the delay until the next run, or `None` if
+    /// there are no caches.
     pub(crate) fn housekeep(&self) -> Option<Duration> {
         self.caches().into_iter().map(|(_, cache)| cache.housekeep()).min()
     }
 
-    /// The cache of a namespace that peers share, if this process has one.
+    /// Returns this process's cache for a shared namespace, if it has one.
     pub(crate) fn cache_named(&self, name: &str) -> Option<Arc<dyn AnyCache>> {
         self.read().get(name).filter(|row| !row.space.is_local)?.cache()
     }
 
-    /// Drops from the caches what records that can't be had any more touched.
+    /// Invalidates the entries that unrecoverable records may have affected.
     ///
-    /// `misses` unless this peer has joined, and knows how far the others were.
+    /// `missed_records` is `false` only for the flush after joining, when this peer knows the
+    /// positions of the other peers.
     pub(crate) fn flush(&self, touched: &Touched, misses: bool) {
-        // Some of it may be of a namespace that is yet to have a cache.
+        // The flush may affect namespaces whose caches have not been created yet.
         let unheard =
             touched.within().filter(|(name, _)| self.cache_named(name.as_str()).is_none());
         unheard.for_each(|(name, _)| self.resumption.unheard_of(name.as_str()));
@@ -264,13 +265,14 @@ impl Registry {
             let shards = named.map_or(ShardSet::NONE, |(_, shards)| *shards);
             let shards = shards.union(touched.everywhere());
             if !shards.is_empty() {
-                // Others may have the records that are missing here, or hear of them later.
+                // Other peers may have the records that are missing here, or receive them later.
                 if misses {
                     cache.drops_alone();
                 }
                 cache.apply(Invalidation::Shards(&shards));
             }
-            // The end of a lease touches all shards. If that is what was missed, nobody will tell again.
+            // A revocation affects all shards. If one was among the lost records, it will not be
+            // repeated.
             if shards.is_all() {
                 cache.end_leases();
             }
@@ -296,23 +298,20 @@ impl Registry {
         self.stopped.load(Relaxed)
     }
 
-    /// What every cache holds and has done, in the order of names.
+    /// Returns the statistics of every cache, ordered by name.
     pub(crate) fn stats(&self) -> Vec<(String, CacheStats)> {
         let caches = self.caches().into_iter();
         caches.map(|(name, cache)| (name.to_string(), cache.stats())).collect()
     }
 
-    /// What whoever builds on a cache has to show, where there is something.
+    /// Returns the custom metrics of every cache that has any.
     pub(crate) fn figures(&self) -> Vec<(String, Vec<Figure>)> {
         let caches = self.caches().into_iter();
         let figures = caches.map(|(name, cache)| (name.to_string(), cache.figures()));
         figures.filter(|(_, figures)| !figures.is_empty()).collect()
     }
 
-    /// Any namespace, whether this process has a cache of it or not.
-    ///
-    /// # Errors
-    /// When the name is not valid.
+    /// Resolves a namespace name, whether or not this process has a cache for it.
     pub(super) fn space(&self, name: &str) -> Result<Space, NamespaceError> {
         if let Some(row) = self.read().get(name).filter(|row| !row.space.is_local) {
             return Ok(row.space.clone());
@@ -320,12 +319,11 @@ impl Registry {
         Space::new(name, false, false)
     }
 
-    /// The cache of a namespace; made by `make` if there is none, and then `space` holds for its
-    /// records.
+    /// Returns the cache for `namespace`, or creates it with `make`. The settings in `namespace`
+    /// take effect only if the cache is created.
     ///
-    /// # Errors
-    /// When there are [`NAMESPACES_MAX`] caches already, there is no memory for one more, or the one that
-    /// is there is of another type, or shared where this one is to be local, or the other way round.
+    /// Fails if there are already [`NAMESPACES_MAX`] caches, if allocation fails, or if the
+    /// existing cache has a different value type or `local` setting.
     pub(super) fn cache<C: AnyCache>(
         &self,
         space: Space,
@@ -339,14 +337,14 @@ impl Registry {
         {
             return typed(held, &space, value_type);
         }
-        // Outside the lock: it takes its time, and should it fail, what it was made of is dropped.
+        // Create the cache outside the lock: this is slow, and a failure drops its parts.
         let made = Arc::new(make(space.clone())?);
         let erased: Arc<dyn AnyCache> = Arc::<C>::clone(&made);
         let mut table = self.write();
         match table.get(name.as_str()).and_then(Row::cache) {
             Some(held) if held.add_handle() => {
                 drop(table);
-                typed(held, &space, value_type) // somebody was quicker
+                typed(held, &space, value_type) // another thread won the race
             }
             other => {
                 if table.len() >= NAMESPACES_MAX && !table.contains_key(name.as_str()) {
@@ -357,18 +355,18 @@ impl Registry {
                 let replaced = table.insert(name.as_str().into(), row);
                 drop(table);
                 if replaced.is_some() {
-                    // What it was told, this one was not.
+                    // The new cache has missed the records that its predecessor received.
                     self.resumption.unheard_of(name.as_str());
                 }
-                // Without a handle it was as good as gone, and whoever shares it for a moment drops
-                // it: perhaps this here.
+                // The old cache has no handles, but this temporary reference may be its last, so
+                // drop it outside the lock.
                 drop(other);
                 Ok(made)
             }
         }
     }
 
-    /// Called by a cache that is dropped. Another may have taken its place already; it stays.
+    /// Unregisters a dropped cache, unless another one has already replaced it.
     pub(super) fn forget(&self, name: &Namespace) {
         let mut table = self.write();
         if table.get(name.as_str()).is_some_and(|row| row.cache.strong_count() == 0) {
@@ -400,8 +398,8 @@ impl fmt::Debug for Registry {
     }
 }
 
-/// A cache whose handle was counted, if its values are of the type that is wanted, and the same peers
-/// have to do with it.
+/// Downcasts a cache whose handle count was just incremented. Releases the handle and fails if the
+/// value type or the `local` setting differs.
 fn typed<C: AnyCache>(
     held: Arc<dyn AnyCache>,
     space: &Space,

@@ -6,19 +6,18 @@ use weft_proto::wire::record::RecordKind;
 use crate::publish::Outgoing;
 use crate::types::{GroupKey, NamespaceError};
 
-/// A namespace that can be published under.
+/// A namespace name, with the settings needed to build its records.
 #[derive(Clone, Debug)]
 pub(crate) struct Space {
     pub(crate) name: Namespace,
     /// Whether its records carry keys, not just hashes.
     carries_keys: bool,
-    /// Whether the cache of this name is this process's alone.
+    /// Whether the namespace's cache is local to this process.
     pub(crate) is_local: bool,
 }
 
 impl Space {
-    /// # Errors
-    /// When the name is not valid.
+    /// Validates `name`.
     pub(crate) fn new(
         name: &str,
         carries_keys: bool,
@@ -27,18 +26,18 @@ impl Space {
         Ok(Self { name: Namespace::new(name)?, carries_keys, is_local })
     }
 
-    /// The record that invalidates a key.
+    /// Returns the record that invalidates a key.
     pub(crate) fn record(&self, hash: KeyHash, key: &[u8]) -> Outgoing {
         let (kind, namespace, text) = (RecordKind::Key, self.name.clone(), self.text(key));
         Outgoing { kind, namespace, hash, text, note: None, others: Box::default(), change: None }
     }
 
-    /// The record that says what a key has now.
+    /// Returns the record that carries a key's new value.
     pub(crate) fn push_record(&self, hash: KeyHash, text: Vec<u8>) -> Outgoing {
         Outgoing { kind: RecordKind::Push, text: Some(text.into()), ..self.record(hash, &[]) }
     }
 
-    /// The record that invalidates a group of keys, at least one.
+    /// Returns the record that invalidates a non-empty group of keys.
     pub(crate) fn group_record(&self, keys: &[GroupKey]) -> Outgoing {
         let (first, others) = keys.split_first().expect("invariant: a group has keys");
         let others = others.iter().map(|(hash, key)| (*hash, self.text(key))).collect();
@@ -49,7 +48,7 @@ impl Space {
         self.carries_keys.then(|| key.into())
     }
 
-    /// A record that invalidates more than keys: what `text` names, or everything.
+    /// Returns a record that applies to the entries that `text` selects, or to the whole namespace.
     pub(crate) fn broad_record(&self, kind: RecordKind, text: Option<&[u8]>) -> Outgoing {
         let (namespace, text) = (self.name.clone(), text.map(Box::from));
         Outgoing {

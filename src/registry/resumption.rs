@@ -10,44 +10,45 @@ use std::time::{Duration, Instant};
 use weft_proto::event::Marks;
 use weft_proto::id::Origin;
 
-/// How long the mesh waits for the caches that are to be restored.
+/// How long the event loop waits for the application to create the caches to restore.
 const CACHES_PATIENCE: Duration = Duration::from_secs(5);
-/// How often it is looked whether the mesh runs yet.
+/// The interval at which a blocked caller checks whether the mesh is still running.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Namespaces without a cache that records may be told of before all count as such.
+/// The maximum number of namespaces tracked in `missed`. Beyond it, all count as having missed
+/// records.
 const UNHEARD_MAX: usize = 1_024;
 
-/// How far a process has come that goes on from another.
+/// The progress of a warm restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
-    /// Its caches are being made, and nothing is to arrive before them.
+    /// The application is creating its caches. No records may be received yet.
     #[default]
     Begins,
-    /// It hears of what has changed.
+    /// The peer is replaying the invalidations issued since the save.
     Hears,
     CaughtUp,
 }
 
-/// What the caches of a mesh know of an earlier process.
+/// The state of a warm restart, shared by the caches and the event loop.
 #[derive(Default)]
 pub(crate) struct Resumption {
-    /// From where this process goes on.
+    /// The stream positions from which this process resumes.
     from: OnceLock<Marks>,
     /// The save times of the files that were too old to resume from.
     pub(crate) too_old: OnceLock<Vec<Duration>>,
     state: Mutex<State>,
     changed: Condvar,
-    /// Namespaces of which something was said before they had a cache; `None` when it may be all.
+    /// Namespaces that received records while they had no cache. `None` stands for all namespaces.
     unheard: Mutex<Option<BTreeSet<Box<str>>>>,
-    /// When caches were first flushed for records of which nobody knows what they touched; 0 if they were not.
+    /// The time of the first flush for records of unknown namespaces, or 0 if there was none.
     flushed: AtomicU64,
 }
 
 impl Resumption {
-    /// This process goes on from here. To be called before it begins.
+    /// Sets the positions to resume from. Call this before the peer starts.
     pub(crate) fn resume(&self, from: Marks) {
         *self.unheard() = Some(BTreeSet::new());
-        // Once, by who starts the mesh.
+        // Called once, when the mesh is started.
         let _ = self.from.set(from);
     }
 
@@ -55,12 +56,12 @@ impl Resumption {
         self.from.get().is_some()
     }
 
-    /// Whether the loop is to say when all was applied.
+    /// Returns `true` if the event loop has yet to report that it has caught up.
     pub(crate) fn is_awaited(&self) -> bool {
         self.is_wanted() && *self.state() != State::CaughtUp
     }
 
-    /// All that was issued before this process began is applied to its caches.
+    /// Records that everything published before this process started has been applied.
     pub(crate) fn caught_up(&self) {
         self.reached(State::CaughtUp);
     }
@@ -75,15 +76,15 @@ impl Resumption {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Blocks until a state is reached, for [`LOOK_EVERY`] at most. Returns whether it is.
+    /// Blocks for at most [`POLL_INTERVAL`]. Returns `true` if `target` has been reached.
     pub(crate) fn wait(&self, wanted: State) -> bool {
         let is_early = |state: &mut State| *state < wanted;
         let waited = self.changed.wait_timeout_while(self.state(), LOOK_EVERY, is_early);
         *waited.unwrap_or_else(PoisonError::into_inner).0 >= wanted
     }
 
-    /// Blocks the loop until the first cache is to be restored, so that all are there before anything arrives; some seconds at most, or
-    /// until `is_over`.
+    /// Blocks the event loop until the first restore begins, so that all caches exist before any
+    /// record arrives. Gives up after [`CACHES_TIMEOUT`], or when `is_cancelled` returns `true`.
     pub(crate) fn wait_for_caches(&self, is_over: impl Fn() -> bool) {
         let began = Instant::now();
         while self.is_wanted() && !is_over() && began.elapsed() < CACHES_PATIENCE {
@@ -94,7 +95,7 @@ impl Resumption {
         self.reached(State::Hears);
     }
 
-    /// A namespace has no cache, and something was said of it.
+    /// Records that `namespace` received a record while it had no cache.
     pub(crate) fn unheard_of(&self, namespace: &str) {
         if !self.is_wanted() {
             return;
@@ -110,9 +111,9 @@ impl Resumption {
         }
     }
 
-    /// At `now`, and before caches are flushed: what was missed may be of any namespace.
+    /// Records a flush that may affect any namespace. Call this before flushing the caches.
     pub(crate) fn flushed(&self, now: u64) {
-        // Only the loop flushes.
+        // Only the event loop writes this field.
         if self.flushed.load(Relaxed) == 0 {
             self.flushed.store(now.max(1), Relaxed);
         }
@@ -122,8 +123,8 @@ impl Resumption {
         self.unheard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a cache was told of everything that came; it was in the registry at `registered`. For who knows that this process
-    /// has caught up.
+    /// Returns `true` if the cache that was registered at time `registered` has missed no record.
+    /// Meaningful only after this process has caught up.
     pub(crate) fn has_heard_all(&self, namespace: &str, registered: u64) -> bool {
         let unheard = self.unheard();
         let is_heard = unheard.as_ref().is_some_and(|names| !names.contains(namespace));
@@ -131,7 +132,8 @@ impl Resumption {
         is_heard && (flushed == 0 || registered < flushed)
     }
 
-    /// Whether what a file reflects was followed by all that this process has heard.
+    /// Returns `true` if this process resumed at or before `positions`, so that it replays every
+    /// record that a file saved at those positions lacks.
     pub(crate) fn covers(&self, marks: &Marks) -> bool {
         let Some(from) = self.from.get() else { return false };
         let reflected = |origin: &Origin| {

@@ -15,40 +15,41 @@ use super::message::{Part, Says};
 use super::{BYTES_MAX, YOURSELF};
 use crate::mailbox::{Ask, Of};
 
-/// After so long without a word whoever waits asks again, and after so many times without any the other one counts as gone.
+/// The interval between polls or retransmissions. After `RETRIES_MAX` of them without a reply, the
+/// responder is considered gone.
 const AGAIN: Duration = Duration::from_millis(200);
 const TRIES_MAX: u32 = 5;
-/// For how long an answer is kept, in case that some of it gets lost.
+/// How long a response is retained for retransmission.
 const KEPT: Duration = Duration::from_secs(2);
-/// Questions of others that are known at a time, and the bytes of all of them and of their answers. Beyond it the oldest answers
-/// are forgotten, and then questions refused.
+/// Limits on the number of incoming requests, and on their total size including responses. Beyond
+/// them, the oldest responses are evicted first, and then new requests are declined.
 const HEARD_MAX: usize = 16_384;
 const HEARD_BYTES_MAX: usize = 64 << 20;
-/// Packets of an answer that are sent at a time, and bytes in each.
+/// The number of response fragments sent per poll, and the maximum size of each.
 const PACKETS_AT_ONCE: usize = 16;
 const PACKET_BYTES_MAX: usize = 4_096;
 
-/// A question of this process that waits for its answer.
+/// An outgoing request that is waiting for its response.
 #[derive(Debug)]
 struct Asked {
     ask: Ask,
     got: Vec<u8>,
-    /// The other one has said something since it was last asked.
+    /// Whether the responder has replied since the last poll or retransmission.
     is_heard: bool,
-    /// It is at it, or has answered in part.
+    /// Whether the responder is known to have the request.
     is_known: bool,
     tries: u32,
-    /// Up to where the other one may send parts of the answer.
+    /// The response offset in the latest poll, from which the responder sends its next burst.
     asked_up_to: usize,
     due: Instant,
 }
 
-/// A question of another peer.
+/// The state of an incoming request.
 #[derive(Debug)]
 enum Heard {
-    /// Some of it has arrived.
+    /// The request has been received in part.
     Coming(Vec<u8>),
-    /// The cache has it, with so many bytes.
+    /// A handler is processing the request, which has this many bytes.
     Asked(usize),
     Answered(Vec<u8>),
 }
@@ -62,18 +63,19 @@ impl Heard {
     }
 }
 
-/// All questions that are under way at a peer.
+/// The incoming and outgoing RPCs in flight on one peer.
 #[derive(Debug, Default)]
 pub(crate) struct Questions {
     new: Vec<Ask>,
     answers: Vec<(Of, Vec<u8>)>,
     asked: BTreeMap<u64, Asked>,
-    /// The number of the last one, and when each is to be asked again.
+    /// The last request ID assigned.
     last: u64,
+    /// The retry timers of outgoing requests.
     due: BTreeSet<(Instant, u64)>,
     heard: BTreeMap<Of, (Namespace, Heard)>,
     heard_bytes: usize,
-    /// Those that are answered, or came in part, and until when they are kept, in that order.
+    /// Completed and partly received requests with their eviction times, oldest first.
     kept: VecDeque<(Instant, Of)>,
 }
 
@@ -86,7 +88,7 @@ impl Questions {
         self.answers.push((of, answer));
     }
 
-    /// Says what there is to say. To be called before packets are sent.
+    /// Sends new requests and responses, and runs timers. Call this before sending packets.
     pub(crate) fn drive(&mut self, node: &mut Node, handlers: &Handlers, now: Instant) {
         let own = node.origin();
         for ask in std::mem::take(&mut self.new) {
@@ -130,13 +132,13 @@ impl Questions {
         }
     }
 
-    /// When somebody is to be asked again.
+    /// Returns the time of the next retry.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.due.first().map(|&(due, _)| due)
     }
 
     fn forget(&mut self, of: Of) {
-        // It may have come anew, and be under way.
+        // The request may have been received again and be with its handler.
         if let Some((_, heard)) = self.heard.get(&of)
             && !matches!(heard, Heard::Asked(_))
         {
@@ -149,7 +151,7 @@ impl Questions {
         let Some(asked) = self.asked.get_mut(&number) else { return };
         asked.tries = if asked.is_heard { 0 } else { asked.tries + 1 };
         asked.is_heard = false;
-        // Nobody waits any more, or nobody is there.
+        // The caller has given up, or the responder is unreachable.
         if asked.ask.answer.is_closed() || asked.tries > TRIES_MAX {
             self.asked.remove(&number);
             return;
@@ -163,7 +165,7 @@ impl Questions {
         self.due.insert((asked.due, number));
     }
 
-    /// A member says something. Returns false if that is not about questions.
+    /// Handles a message from a member. Returns `false` if it is not an RPC message.
     pub(crate) fn heard(
         &mut self,
         node: &mut Node,
@@ -213,7 +215,7 @@ impl Questions {
                 return say_answer(node, of, &name, YOURSELF, 0);
             }
             if part.offset > 0 || !part.add_to(&mut Vec::new()) {
-                return; // the first part comes again
+                return; // the requester will retransmit the first fragment
             }
             self.heard.insert(of, (name.clone(), Heard::Coming(Vec::new())));
             self.kept.push_back((now + KEPT, of));
@@ -255,7 +257,7 @@ impl Questions {
 }
 
 impl Asked {
-    /// Asks for the rest of the answer.
+    /// Polls for the rest of the response.
     fn go_on(&mut self, node: &mut Node, number: u64) {
         self.asked_up_to = self.got.len();
         let bytes = u32::try_from(self.got.len()).expect("invariant: at most BYTES_MAX");
@@ -263,19 +265,21 @@ impl Asked {
     }
 }
 
-/// Where the numbers of this process's questions begin: at random, with room above. Answers go to a peer's name, so one for an earlier
-/// process can arrive here, and it may be the value of any other key.
+/// Returns the random base of this process's request IDs, which leaves the top bit free for growth.
+///
+/// Responses are addressed by peer name, so one meant for a previous process can arrive here. If
+/// its ID matched, it could be taken for the value of an unrelated key.
 fn first_number(node: &Node) -> u64 {
-    let random = node.config().sender.first_chunk().expect("invariant: it has 16 bytes");
+    let random = node.config().sender.first_chunk().expect("invariant: a sender ID has 16 bytes");
     u64::from_le_bytes(*random) >> 1
 }
 
-/// It may get lost, as any packet.
+/// Sends a message, unreliably.
 fn say(node: &mut Node, to: PeerId, name: &Namespace, says: &Says<'_>) {
     node.send_holding(to, &says.bytes(name.as_str()));
 }
 
-/// Some text in parts, from one of its bytes on.
+/// Splits `payload` into fragments, starting at offset `from`.
 fn parts<'a>(
     node: &Node,
     to: PeerId,
@@ -303,7 +307,7 @@ fn say_answer(node: &mut Node, of: Of, name: &Namespace, answer: &[u8], from: us
     }
 }
 
-/// The next parts of an answer, or that there is none yet.
+/// Sends the next fragments of the response, or an empty one if the response is not ready.
 fn say_more(node: &mut Node, of: Of, name: &Namespace, heard: &Heard, from: u32) {
     if let Heard::Answered(answer) = heard {
         return say_answer(node, of, name, answer, from as usize);

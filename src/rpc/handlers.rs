@@ -11,10 +11,10 @@ use weft_proto::id::{Namespace, PeerId};
 use super::{BYTES_MAX, NOBODY, YOURSELF};
 use crate::mailbox::{Of, Request, TokenRequests};
 
-/// The number of requests that a [`Listener`] buffers. Further ones get [`YOURSELF`].
+/// The number of requests that a [`Listener`] buffers. Further ones get [`DECLINED`].
 const BACKLOG_MAX: usize = 1_024;
 
-/// A request from a peer. Dropping it responds with [`NOBODY`].
+/// A request from a peer. Dropping it responds with [`NO_HANDLER`].
 #[derive(Debug)]
 pub(crate) struct Question {
     id: Of,
@@ -32,7 +32,7 @@ impl Question {
         self.id.0.peer
     }
 
-    /// Sends the response, or [`YOURSELF`] if it is longer than [`BYTES_MAX`].
+    /// Sends the response, or [`DECLINED`] if it is longer than [`BYTES_MAX`].
     pub(crate) fn answer(mut self, mut bytes: Vec<u8>) {
         if bytes.len() > BYTES_MAX {
             bytes = YOURSELF.to_vec();

@@ -7,38 +7,38 @@ use weft_proto::wire::bytes::{Reader, Write as _};
 
 use super::BYTES_MAX;
 
-/// Kinds of messages; those below are the holders'.
+/// Message types. Lower numbers belong to the replication protocol, which shares the section.
 const ASKS: u8 = 12;
 const ANSWERS: u8 = 13;
 const HAS: u8 = 14;
 const UNKNOWN: u8 = 15;
 
-/// What one peer says to another.
+/// An RPC message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Says<'a> {
-    /// A part of a question.
+    /// A fragment of a request.
     Asks(Part<'a>),
-    /// A part of its answer. Of an answer without any bytes: I'm at it.
+    /// A fragment of a response. An empty fragment means that the request is still being processed.
     Answers(Part<'a>),
-    /// So many bytes of the answer are here: go on.
+    /// The requester has received `bytes` bytes of the response and asks for more.
     Has { number: u64, bytes: u32 },
-    /// There is no such question.
+    /// The responder does not know this request.
     Unknown { number: u64 },
 }
 
-/// A part of a question or an answer.
+/// A fragment of a request or a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Part<'a> {
-    /// The asker's number for the question.
+    /// The request ID, chosen by the requester.
     pub(super) number: u64,
     pub(super) offset: u32,
-    /// Bytes of all parts.
+    /// The length of the complete request or response.
     pub(super) whole: u32,
     pub(super) bytes: &'a [u8],
 }
 
 impl Part<'_> {
-    /// Of each message, with the namespace's name.
+    /// The maximum size of a message's header, including the handler name.
     pub(super) const HEAD_BYTES: usize = 1 + NAMESPACE_BYTES_MAX + 1 + 8 + 4 + 4;
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
@@ -48,7 +48,8 @@ impl Part<'_> {
         out.extend_from_slice(self.bytes);
     }
 
-    /// The next part, if this one follows what is here.
+    /// Appends this fragment to `buffer` if it is valid and the next in order. Returns whether it
+    /// was appended.
     pub(super) fn add_to(&self, got: &mut Vec<u8>) -> bool {
         let follows = got.len() == self.offset as usize && !self.bytes.is_empty();
         let fits = got.len() + self.bytes.len() <= self.whole as usize;
@@ -63,7 +64,7 @@ impl Part<'_> {
 impl<'a> Says<'a> {
     pub(super) fn bytes(&self, name: &str) -> Vec<u8> {
         let mut out = Vec::new();
-        out.put_u8(u8::try_from(name.len()).expect("invariant: a namespace's name"));
+        out.put_u8(u8::try_from(name.len()).expect("invariant: namespace names fit in 255 bytes"));
         out.extend_from_slice(name.as_bytes());
         match self {
             Self::Asks(part) => {
@@ -87,7 +88,7 @@ impl<'a> Says<'a> {
         out
     }
 
-    /// Reads the name of a namespace, and what is said of it; `None` if it is said to holders.
+    /// Decodes a message and its handler name. Returns `None` for a replication message.
     pub(super) fn read(bytes: &'a [u8]) -> Result<Option<(Namespace, Self)>, DropReason> {
         let bad = DropReason::BadSection;
         let mut reader = Reader::new(bytes);
@@ -113,13 +114,13 @@ impl<'a> Says<'a> {
     }
 }
 
-/// What any bytes may do as such a message: nothing, or it comes back as it was read.
+/// Fuzz target: arbitrary bytes are either rejected, or decode to a message that round-trips.
 pub(crate) fn any_question(bytes: &[u8], check_payload: fn(&[u8])) {
     if let Ok(Some((name, says))) = Says::read(bytes) {
         if let Says::Asks(part) | Says::Answers(part) = says {
             check_payload(part.bytes);
         }
         let again = says.bytes(name.as_str());
-        assert_eq!(Says::read(&again), Ok(Some((name, says))), "its own bytes");
+        assert_eq!(Says::read(&again), Ok(Some((name, says))), "message should round-trip");
     }
 }

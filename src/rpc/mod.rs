@@ -4,8 +4,8 @@
 //! registered under that name in its [`Handlers`]. A loading cache uses the name of its namespace;
 //! Weft's own services use names that begin with `weft.`.
 //!
-//! The first byte of a response is a status. This module defines [`NOBODY`] and [`YOURSELF`], and
-//! handlers define the others.
+//! The first byte of a response is a status. This module defines [`NO_HANDLER`] and [`DECLINED`],
+//! and handlers define the others.
 
 mod endpoint;
 mod handlers;

@@ -10,7 +10,8 @@ use super::REACHED;
 use super::handlers::Handlers;
 use crate::mailbox::Request;
 
-/// The request is a token as text. The response is [`REACHED`] once the peer has applied it.
+/// The handler name. The request is a token as text, and the response is [`CONFIRMED`] once the
+/// peer has applied it.
 const NAME: &str = "weft.tokens";
 /// How long the responder waits for the token's records.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -34,7 +34,7 @@ pub(crate) struct Format {
     pub(crate) version: u8,
 }
 
-/// Whose data a file contains, within its cluster.
+/// The namespace and region that a file belongs to, within its cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Owner {
     namespace: String,

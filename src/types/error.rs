@@ -30,7 +30,7 @@ pub struct KeyTooLong {
     pub max: usize,
 }
 
-/// Refuses keys above the limit.
+/// Checks that a key is within the length limit.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), KeyTooLong> {
     if key.len() > KEY_BYTES_MAX {
         return Err(KeyTooLong { len: key.len(), max: KEY_BYTES_MAX });
@@ -38,7 +38,7 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), KeyTooLong> {
     Ok(())
 }
 
-/// Refuses tags that can't be named on the wire.
+/// Checks that a tag has a length that the wire format allows.
 pub(crate) fn check_tag(tag: &[u8]) -> Result<(), PublishError> {
     if (1..=TAG_BYTES_MAX).contains(&tag.len()) {
         return Ok(());
@@ -46,7 +46,7 @@ pub(crate) fn check_tag(tag: &[u8]) -> Result<(), PublishError> {
     Err(PublishError::TagLength { len: tag.len(), max: TAG_BYTES_MAX })
 }
 
-/// Refuses reasons that are no line in a log.
+/// Checks that an annotation's reason is short enough for a log line.
 pub(crate) fn check_reason(note: Option<&Note>) -> Result<(), PublishError> {
     let len = note.and_then(|note| note.reason.as_ref()).map_or(0, |reason| reason.len());
     if len > REASON_BYTES_MAX {
@@ -325,7 +325,7 @@ impl<E> LoadError<E> {
     }
 }
 
-/// See [`LoadError::into_error`].
+/// The error type returned by [`LoadError::into_error`].
 #[derive(Debug)]
 struct Referring<E>(LoadError<E>);
 

@@ -13,7 +13,7 @@ use thiserror::Error;
 use weft_cache::sync::Home;
 use weft_cache::{InvalidPattern, KeyPolicy, Pattern, Times};
 
-/// Patterns that one cache can have policies for.
+/// The maximum number of policies per cache.
 pub(super) const POLICIES_MAX: usize = 255;
 
 /// Overrides of a cache's settings for the keys that match a pattern.
@@ -172,7 +172,7 @@ pub enum PolicyError {
     },
 }
 
-/// A policy, and whose it is.
+/// A policy with its pattern and its ID in the table.
 #[derive(Clone, Debug)]
 struct Rule {
     text: Box<[u8]>,
@@ -184,9 +184,9 @@ struct Rule {
 /// The policies of one cache.
 #[derive(Debug)]
 pub(crate) struct Rules {
-    /// The most special first. Held for a moment, and under no other's code.
+    /// Most specific first. The lock is held briefly, and never while calling other code.
     rules: RwLock<Arc<[Rule]>>,
-    /// Which pattern had which number last, the longest unused first. Locked before the rules.
+    /// The last ID assigned to each pattern, least recently used first. Locked before `rules`.
     numbers: Mutex<Vec<(Box<[u8]>, u8)>>,
     any: AtomicBool,
     home: Home,
@@ -199,11 +199,11 @@ impl Default for Rules {
     }
 }
 
-/// Patterns and their policies, as they are set.
+/// Patterns and their policies, as configured.
 pub(crate) type Named = Vec<(Box<[u8]>, Policy)>;
 
 impl Rules {
-    /// The policy of a key, and its number.
+    /// Returns the ID and policy that apply to `key`.
     pub(crate) fn of(&self, key: &[u8]) -> Option<(u8, Policy)> {
         if !self.any.load(Relaxed) {
             return None;
@@ -211,10 +211,10 @@ impl Rules {
         let rules = if self.home.is_here() {
             Arc::clone(&self.rules.read().unwrap_or_else(PoisonError::into_inner))
         } else {
-            // Somebody may have been changing them as the process was forked.
+            // Another thread may have held the write lock when the process forked.
             Arc::clone(&*self.rules.try_read().ok()?)
         };
-        // What takes too long to compare is no match: a key is to be published, if in doubt.
+        // A pattern that is too expensive to match does not apply, so the key is still published.
         let rule = rules.iter().find(|rule| rule.pattern.compare(key) == Some(true))?;
         Some((rule.number, rule.policy))
     }
@@ -225,7 +225,7 @@ impl Rules {
         rules.iter().find(|rule| *rule.text == *pattern).map(|rule| rule.policy)
     }
 
-    /// How a key is stored.
+    /// Returns the settings with which the table stores `key`.
     pub(crate) fn key_policy(&self, key: &[u8]) -> KeyPolicy {
         self.of(key).map_or_else(KeyPolicy::default, |(number, policy)| KeyPolicy {
             number,
@@ -235,7 +235,7 @@ impl Rules {
         })
     }
 
-    /// Takes the place of all that were there. `set` is told the times of each number that has changed.
+    /// Replaces all policies. Calls `set_times` with the new timing settings of each affected ID.
     pub(crate) fn set(
         &self,
         policies: Named,
@@ -261,7 +261,8 @@ impl Rules {
         }
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.pattern.rank()));
         let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        // Entries have the numbers: a pattern keeps its own, and another one gets it last.
+        // Entries store their policy's ID. A pattern therefore keeps its ID, and IDs are reused for
+        // other patterns as late as possible.
         let (used, mut unused): (Vec<_>, Vec<_>) = mem::take(&mut *numbers)
             .into_iter()
             .partition(|(text, _)| rules.iter().any(|rule| rule.text == *text));

@@ -33,11 +33,12 @@ use weft_proto::wire::note::Note;
 pub struct Scope {
     text: Box<str>,
     namespace: Namespace,
-    /// Without one it is about all keys.
+    /// `None` matches all keys.
     pattern: Option<Pattern>,
-    /// All, if this is `None`.
+    /// `None` stands for all regions.
     regions: Option<Arc<[Label]>>,
-    /// A note that names only these regions. Records share it, so a scoped write does not allocate.
+    /// An annotation that names only these regions. Records share it, so a scoped write does not
+    /// allocate.
     note: Option<Arc<Note>>,
 }
 
@@ -105,7 +106,7 @@ impl fmt::Display for Scope {
     }
 }
 
-/// The scopes of a peer, the most special first.
+/// The scopes of a peer, most specific first.
 #[derive(Debug, Default)]
 pub(crate) struct Scopes(Vec<Scope>);
 
@@ -119,7 +120,8 @@ impl Scopes {
         self.0.iter().filter(move |scope| scope.namespace() == namespace)
     }
 
-    /// The one that decides about a key. None where a comparison takes too long: in doubt a change goes everywhere.
+    /// Returns the scope that applies to `key`. Returns `None` if a pattern is too expensive to
+    /// match, so that the change goes to all regions.
     pub(crate) fn of(&self, namespace: &str, key: &[u8]) -> Option<&Scope> {
         for scope in self.within(namespace) {
             if scope.pattern.as_ref().map_or(Some(true), |pattern| pattern.compare(key))? {
@@ -129,7 +131,7 @@ impl Scopes {
         None
     }
 
-    /// The note of a record about these keys, unless its writer has named regions.
+    /// Adds the target regions of `keys` to a record's annotation, unless it already names regions.
     #[inline]
     pub(crate) fn for_keys<'a>(
         &self,
@@ -143,7 +145,8 @@ impl Scopes {
         noted(note, keys.into_iter().map(|key| self.of(namespace, key)))
     }
 
-    /// The same for a record about one key, or about any: a tag, say, or what depends on a key.
+    /// Like [`for_keys`](Self::for_keys), for one key. `None` stands for a record that may affect
+    /// any key, such as a tag or a cascade.
     #[inline]
     pub(crate) fn for_one(
         &self,
@@ -163,8 +166,8 @@ impl Scopes {
     }
 }
 
-/// Adds the union of the scopes' regions to a note, unless it already names regions. A key without
-/// a scope goes to all regions.
+/// Adds the union of the scopes' regions to an annotation, unless it already names regions. A key
+/// without a scope goes to all regions.
 fn noted<'a>(
     mut note: Option<Arc<Note>>,
     scopes: impl Iterator<Item = Option<&'a Scope>>,

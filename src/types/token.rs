@@ -14,19 +14,20 @@ use std::str::FromStr;
 use thiserror::Error;
 use weft_proto::id::{Boot, Label, Origin, PeerId, Seq};
 
-/// Marks in one token: the writer's own, and those of the streams that moved last. As text it stays
-/// far below what an HTTP header may take.
+/// The maximum number of positions in a token: the writer's own, and those of the most recently
+/// active streams. This keeps its text well below HTTP header limits.
 pub(crate) const TOKEN_MARKS_MAX: usize = 16;
-/// Before the marks of a token's text; another way to write them will have another number.
+/// The prefix of a token's text. The digit is the format version.
 const PREFIX: &str = "w1-";
-/// Hexadecimal digits of one mark: peer, boot and number.
+/// The hexadecimal digits per position: peer, generation and sequence number.
 const MARK_DIGITS: usize = 48;
 
 /// An opaque token that provides read-your-writes consistency across peers.
 ///
 /// Get a token after a write from [`Mesh::token`](crate::Mesh::token) or
-/// [`Invalidate::token`](crate::Invalidate::token). On any peer, [`Cache::get_at_least`](crate::Cache::get_at_least) then waits
-/// until that write has been applied before it reads the cache.
+/// [`Invalidate::token`](crate::Invalidate::token). On any peer,
+/// [`Cache::get_at_least`](crate::Cache::get_at_least) then waits until that write has been applied
+/// before it reads the cache.
 ///
 /// A token converts to and from an ASCII string that fits in an HTTP header or a cookie. Do not
 /// interpret the string or compare tokens to order writes.
@@ -50,17 +51,18 @@ const MARK_DIGITS: usize = 48;
 #[doc(alias("read_your_writes", "session_token"))]
 pub struct ConsistencyToken {
     marks: Vec<(Origin, Seq)>,
-    /// Whose streams these are, where regions are separate.
+    /// The region that the streams belong to, if regions are separate.
     region: Option<Label>,
 }
 
 impl ConsistencyToken {
-    /// Of these marks; more than [`TOKEN_MARKS_MAX`] are cut off, the first ones stay.
+    /// Creates a token from the first [`TOKEN_POSITIONS_MAX`] positions.
     pub(crate) fn new(marks: impl IntoIterator<Item = (Origin, Seq)>) -> Self {
         Self { marks: marks.into_iter().take(TOKEN_MARKS_MAX).collect(), region: None }
     }
 
-    /// Of all of these, for another peer: it would be no text for a header.
+    /// Creates a token without truncating it, for sending to another peer. It may be too long for
+    /// an HTTP header.
     pub(crate) const fn whole(marks: Vec<(Origin, Seq)>) -> Self {
         Self { marks, region: None }
     }
@@ -79,7 +81,8 @@ impl ConsistencyToken {
         Self { region, ..self }
     }
 
-    /// Without what its peer had only seen. That may have had another name at first.
+    /// Keeps only the positions of the issuing peer's own streams. `original_id` is the peer's ID
+    /// at startup, since it may have been renamed.
     #[cfg(feature = "regions")]
     pub(crate) fn own_part(mut self, began_as: PeerId) -> Self {
         let own = self.marks.first().map(|(origin, _)| origin.peer);
@@ -87,7 +90,7 @@ impl ConsistencyToken {
         self
     }
 
-    /// What has to be applied.
+    /// Returns the stream positions that a reader must have applied.
     pub(crate) fn marks(&self) -> &[(Origin, Seq)] {
         &self.marks
     }
@@ -156,7 +159,7 @@ mod tests {
             let mark = |[peer, boot, seq]: [u64; 3]| {
                 (Origin { peer: PeerId(peer), boot: Boot(boot) }, Seq(seq))
             };
-            let region = (!region.is_empty()).then(|| Label::new(region).expect("a name"));
+            let region = (!region.is_empty()).then(|| Label::new(region).expect("valid region name"));
             let token = ConsistencyToken { region, ..ConsistencyToken::new(marks.into_iter().map(mark)) };
             prop_assert!(token.marks.len() <= TOKEN_MARKS_MAX);
             let text = token.to_string();

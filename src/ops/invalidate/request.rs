@@ -49,6 +49,7 @@ pub(crate) enum Named<'a> {
     Name(&'a str),
 }
 
+/// The entries that an invalidation covers.
 pub(super) enum What {
     Key(Text),
     /// The number of keys already published, and all keys.
@@ -223,7 +224,7 @@ impl Options {
         }
     }
 
-    /// Returns the note for a record, with the scope of `key` or of the whole namespace.
+    /// Returns the annotation for a record, with the scope of `key` or of the whole namespace.
     #[inline]
     fn scoped(
         &self,

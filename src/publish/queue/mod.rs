@@ -2,10 +2,11 @@
 //!
 //! A caller reserves a slot before it changes anything, so a rejected call has no effect and no
 //! record is discarded. [`PublishQueue::try_reserve`] fails while the queue is full, and
-//! [`PublishQueue::room`] signals when to retry. The first record pushed wakes a sleeping loop.
+//! [`PublishQueue::wait_for_capacity`] signals when to retry. The first record pushed wakes a
+//! sleeping loop.
 //!
 //! One permit is in use for each reserved slot or queued key; a group is one record with a permit
-//! per key. [`Slots`] are held briefly, but a [`Place`] is held for as long as the application
+//! per key. [`Slots`] are held briefly, but a [`WriteSlot`] is held for as long as the application
 //! keeps a write in flight. Writes may therefore use only part of the queue, and a closing queue
 //! waits for slots but not for writes.
 //!
@@ -39,67 +40,68 @@ use weft_proto::wire::record::{Record, RecordKind};
 use super::change::Change;
 use crate::types::PublishError;
 
-/// The most there can be: a gigabyte of records without their keys.
+/// The maximum capacity: about a gigabyte of records, excluding their keys.
 pub(crate) const QUEUE_RECORDS_MAX: usize = 1 << 24;
-/// Records of a high priority that can wait. Whoever has more has no use for a priority.
+/// The capacity of the high-priority lane. With a longer backlog, priority would be pointless.
 const HIGH_RECORDS_MAX: usize = 1_024;
 /// Records of dropped invalidations that may exceed the capacity. Enough for a burst of cancelled
 /// requests, at about 100 kB.
 const DROPPED_RECORDS_MAX: usize = 1_024;
 /// Namespaces that may wait for a flush once that reserve is full. More than a service usually has.
 const FLUSHES_MAX: usize = 256;
-/// Bytes of texts (keys, tags, patterns) that may be queued when a place is given: a hundred times what the
-/// window takes. All who have a place by then may go beyond it by one text each.
+/// The queued text (keys, tags and patterns) above which reservations fail: a hundred times the
+/// send window. Slots that are already reserved may exceed it by one text each.
 const TEXT_BYTES_MAX: usize = 32 << 20;
-/// Waiting publishers are woken when one part in so many is free again, not at each record: waking a thread
-/// costs as much as draining a hundred records. Under lasting overload others take places as soon as they
-/// are free, and it never comes to that: so the longest waiting are woken also whenever so many records
-/// were taken out, as many of them.
+/// Waiting publishers are woken when this fraction of the queue is free, instead of after each
+/// record, because waking a thread costs as much as draining a hundred records.
+///
+/// Under sustained overload, new callers take slots as soon as they are freed, so that level is
+/// never reached. Each time this fraction has been dequeued, as many of the oldest waiters are
+/// therefore woken too.
 const WAKE_PART: usize = 16;
-/// One part in so many of the places can be held by writes under way: those that never end (a future
-/// that is leaked, a transaction that hangs) leave the rest to everybody else.
+/// In-flight writes may hold this fraction of the slots, so that writes that never finish (a leaked
+/// future, a hung transaction) leave capacity for other calls.
 const WRITES_PART: usize = 2;
 
-/// How long a peer that leaves waits for writes under way. With the two seconds that the core takes
-/// then, leaving stays below the three that it may take.
+/// How long a leaving peer waits for in-flight writes. With the two seconds that the protocol then
+/// needs, leaving stays within its limit of three seconds.
 pub(crate) const WRITES_PATIENCE: Duration = Duration::from_millis(500);
 
-/// In the permits' word: no further places are given.
+/// Flag in `Lane::permits`: no more slots can be reserved.
 const CLOSED: u64 = 1 << 63;
-/// In the permits' word: writes under way can't publish any more.
+/// Flag in `Lane::permits`: in-flight writes can no longer publish.
 const ENDED: u64 = 1 << 62;
-/// In the permits' word: one more write is under way. Its permit is counted too.
+/// One in-flight write in `Lane::permits`. The write's permit is counted separately.
 const WRITE: u64 = 1 << 31;
-/// In the permits' word: how many are in use.
+/// The bits of `Lane::permits` that count the permits in use.
 const IN_USE: u64 = WRITE - 1;
 const _: () = assert!((QUEUE_RECORDS_MAX as u64) < IN_USE);
 
-/// The parts of the permits' word that are counts: permits in use, and writes among them.
+/// Unpacks the number of permits in use, and how many of them belong to writes.
 const fn counts(permits: u64) -> (usize, usize) {
     // Truncation: both have 31 bits.
     ((permits & IN_USE) as usize, ((permits & !(CLOSED | ENDED)) / WRITE) as usize)
 }
 
-/// One record on its way to the loop.
+/// A record in the publish queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outgoing {
-    /// What it removes elsewhere.
     pub(crate) kind: RecordKind,
-    /// Where.
     pub(crate) namespace: Namespace,
     /// The key's hash; zero for other kinds.
     pub(crate) hash: KeyHash,
-    /// The tag, the prefix or the pattern; and the key, where the namespace carries keys.
+    /// The tag, prefix or pattern, or the key if the namespace transmits keys.
     pub(crate) text: Option<Box<[u8]>>,
-    /// What is said of it beside.
+    /// The annotation, such as a reason or targets.
     pub(crate) note: Option<Arc<Note>>,
-    /// The other keys of its group, which travel and are dropped with it. Each has a place in the queue.
+    /// The other keys of a group, which are delivered and invalidated atomically with the first.
+    /// Each uses a queue slot.
     pub(crate) others: Box<[OtherKey]>,
-    /// With a value that is held: on what condition it is written, and who waits for it.
+    /// The precondition and reply channel of a replicated write.
     pub(crate) change: Option<Arc<Change>>,
 }
 
-/// A key's hash, and its text where the namespace carries keys.
+/// A key's hash, and its text if the namespace transmits keys.
 pub(crate) type OtherKey = (KeyHash, Option<Box<[u8]>>);
 
 impl Outgoing {
@@ -112,14 +114,14 @@ impl Outgoing {
         self.text.iter().chain(others).map(|text| text.len()).sum()
     }
 
-    /// As the core takes it.
+    /// Borrows the record in the form that the protocol takes.
     pub(crate) fn record(&self) -> Record<'_> {
         let Self { kind, namespace, hash, text, note, .. } = self;
         let (text, note) = (text.as_deref(), note.as_deref());
         Record { kind: *kind, namespace, hash: *hash, text, note }
     }
 
-    /// As the core takes a group.
+    /// Returns one protocol record for each key of the group.
     pub(crate) fn records(&self) -> Vec<Record<'_>> {
         let first = self.record();
         let others = self.others.iter();
@@ -128,27 +130,28 @@ impl Outgoing {
         std::iter::once(first).chain(others).collect()
     }
 
-    /// How many keys it has, and numbers gets; 1 where it names no key.
+    /// Returns the number of keys, and so of sequence numbers. A record without a key counts as
+    /// one.
     pub(crate) const fn keys(&self) -> usize {
         1 + self.others.len()
     }
 }
 
-/// The loop has stopped taking records, or is in another process. Nothing was changed.
+/// The event loop has stopped accepting records, or runs in another process. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("cannot publish: this peer has left the mesh")]
 pub(crate) struct Closed;
 
-/// Why no place was given. Nothing was changed.
+/// The reason why a reservation failed. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(crate) enum TryReserveError {
-    /// Every place is taken; the loop frees some as it publishes.
+    /// All slots are in use. The event loop frees them as it publishes.
     #[error("the publish queue is full")]
     Backpressure,
-    /// Writes under way hold all the places that they may.
+    /// In-flight writes have reached their share of the slots.
     #[error("more than {max} writes are in flight")]
     TooManyWrites {
-        /// How many there can be.
+        /// The maximum number of in-flight writes.
         max: usize,
     },
     /// See [`Closed`].
@@ -166,12 +169,13 @@ impl From<TryReserveError> for PublishError {
     }
 }
 
-/// Where the records of one priority wait.
+/// The queue for one priority.
 #[derive(Debug)]
 struct Lane {
-    /// [`CLOSED`], [`ENDED`], the permits in use and the writes. One word, so that one step decides.
+    /// [`CLOSED`], [`ENDED`] and the counts of permits and writes, packed into one word so that a
+    /// reservation is a single atomic operation.
     permits: CachePadded<AtomicU64>,
-    /// Whether the loop sleeps, or is about to, and would take a record from here.
+    /// Whether the event loop is asleep, or about to be, and would accept a record from this lane.
     sleeping: CachePadded<AtomicBool>,
     records: ArrayQueue<Outgoing>,
     /// The permits available to callers that can wait.
@@ -191,21 +195,22 @@ impl Lane {
         }
     }
 
-    /// Permits in use, and writes among them.
+    /// Returns the number of permits in use, and how many of them belong to writes.
     fn counts(&self) -> (usize, usize) {
         counts(self.permits.load(SeqCst))
     }
 }
 
-/// Bounded queues of records, one for each priority, from any thread to the loop.
+/// A bounded multi-producer, single-consumer queue of records, with one lane per priority.
 pub(crate) struct PublishQueue {
-    /// By priority.
+    /// Indexed by priority.
     lanes: [Lane; Priority::COUNT],
-    /// Bytes of the texts that are queued.
+    /// The total size of the queued texts.
     text_bytes: CachePadded<AtomicUsize>,
-    /// Records between two wake-ups of those who have waited longest, and how many of them.
+    /// The number of dequeued records between two wake-ups of the oldest waiters, and the number of
+    /// waiters woken each time.
     share: usize,
-    /// Records taken out, by the loop alone.
+    /// The number of records dequeued. Written only by the event loop.
     popped: AtomicUsize,
     writes_max: usize,
     /// The size of the reserve for dropped invalidations.
@@ -216,19 +221,20 @@ pub(crate) struct PublishQueue {
     /// Namespaces whose flush from [`push_flush`](Self::push_flush) is still queued.
     flushes: Mutex<BTreeSet<Namespace>>,
     room: Arc<Notify>,
-    /// One more is held by each who waits for room.
+    /// Each waiter holds a clone, so the reference count gives the number of waiters.
     waiting: Arc<()>,
-    /// How long they did.
+    /// The time that publishers spent waiting for capacity.
     wait_times: Arc<Mutex<Times>>,
     waker: Box<dyn Fn() + Send + Sync>,
-    /// Where the loop is.
+    /// The process that runs the event loop, for detecting forks.
     home: Home,
 }
 
 impl PublishQueue {
-    /// A queue of `capacity` records (at least 1, at most [`QUEUE_RECORDS_MAX`]). `waker` ends the
-    /// loop's sleep; it is called from the threads that push, and may be called while the loop is
-    /// still on its way to sleep, so the loop must remember it.
+    /// Creates a queue for `capacity` records, clamped to between 1 and [`QUEUE_RECORDS_MAX`].
+    ///
+    /// Producer threads call `waker` to wake the event loop. They may call it just before the loop
+    /// sleeps, so the wake-up must not be lost.
     pub(crate) fn new(capacity: usize, waker: Box<dyn Fn() + Send + Sync>) -> Self {
         let capacity = capacity.clamp(1, QUEUE_RECORDS_MAX);
         let dropped_max = capacity.min(DROPPED_RECORDS_MAX);
@@ -252,11 +258,10 @@ impl PublishQueue {
         }
     }
 
-    /// Places for so many records of one priority, if they are free now.
+    /// Reserves slots for `records` records without waiting.
     ///
-    /// # Errors
-    /// [`TryReserveError::Backpressure`] when they are not, [`TryReserveError::Closed`] after
-    /// closing.
+    /// Fails with [`TryReserveError::Backpressure`] if too few are free, and with
+    /// [`TryReserveError::Closed`] after closing.
     #[inline]
     pub(crate) fn try_reserve(
         &self,
@@ -297,7 +302,7 @@ impl PublishQueue {
         if flushes.len() >= FLUSHES_MAX {
             return Err(TryReserveError::Backpressure);
         }
-        // SeqCst: as in `take`. The limit on `flushes` guarantees a free slot.
+        // SeqCst: as in `acquire`. The limit on `flushes` guarantees a free slot.
         let take = |permits| (permits & CLOSED == 0).then_some(permits + 1);
         lane.permits.fetch_update(SeqCst, SeqCst, take).map_err(|_| Closed)?;
         flushes.insert(flush.namespace.clone());
@@ -305,16 +310,15 @@ impl PublishQueue {
         Ok(())
     }
 
-    /// Places for the keys of a write that begins, at least one; each counts as a write.
+    /// Reserves slots for a write of at least one key. Each key counts as one in-flight write.
     ///
-    /// # Errors
-    /// As [`try_reserve`](Self::try_reserve), and [`TryReserveError::TooManyWrites`].
+    /// Fails like [`try_reserve`](Self::try_reserve), or with [`TryReserveError::TooManyWrites`].
     pub(crate) fn try_begin(self: &Arc<Self>, keys: usize) -> Result<Place, TryReserveError> {
         self.take(self.writes_lane(), keys, keys, self.capacity())?;
         Ok(Place { queue: Arc::clone(self), held: keys })
     }
 
-    /// Where the places of writes are.
+    /// Returns the lane that writes use.
     const fn writes_lane(&self) -> &Lane {
         &self.lanes[Priority::Normal as usize]
     }
@@ -327,8 +331,8 @@ impl PublishQueue {
         writes: usize,
         limit: usize,
     ) -> Result<(), TryReserveError> {
-        // SeqCst: the loads are the second half of a waiting caller's handshake, see `release`.
-        // The exchange reads what `release` wrote, so the pop that made the room is visible here.
+        // SeqCst: these loads are the second half of a waiter's handshake; see `release`. The
+        // exchange reads what `release` wrote, so the pop that freed the slot is visible here.
         let has_bytes = self.text_bytes.load(SeqCst) <= TEXT_BYTES_MAX;
         let mut permits = lane.permits.load(SeqCst);
         loop {
@@ -342,7 +346,7 @@ impl PublishQueue {
             if records > limit.saturating_sub(in_use) || !has_bytes {
                 return Err(TryReserveError::Backpressure);
             }
-            // Widening, both; they fit, as just compared.
+            // Both casts widen, and the checks above keep the counts within their fields.
             let more = permits + records as u64 + writes as u64 * WRITE;
             match lane.permits.compare_exchange_weak(permits, more, SeqCst, SeqCst) {
                 Ok(_) => return Ok(()),
@@ -351,21 +355,23 @@ impl PublishQueue {
         }
     }
 
-    /// Ends when there may be room for one record, or the queue was closed. To be asked for before
-    /// another try, and waited for after that has failed: see `release`.
+    /// Returns a future that completes when a slot may be free or the queue is closed.
+    ///
+    /// Create it before retrying a reservation, and await it only if the retry fails. See
+    /// `release`.
     pub(crate) fn room(&self) -> Room {
         let mut notified = Box::pin(Arc::clone(&self.room).notified_owned());
-        notified.as_mut().enable(); // in the order in which they came
+        notified.as_mut().enable(); // register now, so that waiters are woken in FIFO order
         let (times, since) = (Arc::clone(&self.wait_times), Instant::now());
         Room { notified, _waits: Arc::clone(&self.waiting), times, since }
     }
 
-    /// How long publishers waited for room.
+    /// Returns the distribution of the time that publishers waited for capacity.
     pub(crate) fn wait_times(&self) -> Times {
         *self.wait_times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The queues that have a record, of priorities that the loop `takes`; the highest first.
+    /// Returns the non-empty lanes whose priority the event loop `accepts`, highest priority first.
     fn waiting(&self, takes: impl Fn(Priority) -> bool) -> impl Iterator<Item = &Lane> {
         let lanes = [Priority::High, Priority::Normal];
         let lanes = lanes.map(|priority| (priority, &self.lanes[priority as usize])).into_iter();
@@ -375,12 +381,13 @@ impl PublishQueue {
         lanes.filter(waits).map(|(_, lane)| lane)
     }
 
-    /// Whether there is a record of a priority that the loop `takes`.
+    /// Returns `true` if a record is queued whose priority the event loop `accepts`.
     pub(crate) fn has(&self, takes: impl Fn(Priority) -> bool) -> bool {
         self.waiting(takes).next().is_some()
     }
 
-    /// The next record of a priority that the loop `takes`. For the loop only.
+    /// Dequeues the next record whose priority the event loop `accepts`. Only the loop may call
+    /// this.
     pub(crate) fn pop(&self, takes: impl Fn(Priority) -> bool) -> Option<Outgoing> {
         let lane = self.waiting(takes).next()?;
         let record = lane.records.pop()?;
@@ -398,7 +405,7 @@ impl PublishQueue {
         for _ in 0..record.keys() {
             self.release(lane, 1);
             let popped = self.popped.load(Relaxed).wrapping_add(1);
-            self.popped.store(popped, Relaxed); // nobody else writes it
+            self.popped.store(popped, Relaxed); // single writer
             if popped.is_multiple_of(self.share) {
                 let waiting = Arc::strong_count(&self.waiting) - 1;
                 (0..waiting.min(self.share)).for_each(|_| self.room.notify_one());
@@ -407,14 +414,15 @@ impl PublishQueue {
         Some(record)
     }
 
-    /// Gives back a permit, `what` being 1, or a write's, and wakes who waits once enough are free.
+    /// Releases one permit, and wakes the waiters once enough are free. `amount` is 1, or `1 +
+    /// WRITE` for the permit of a write.
     ///
-    /// A caller waits after it has listened for `room` and then seen every permit in use. The permits
-    /// fall from there through the low-water mark, and whoever takes them through it looks for
-    /// listeners after that. All four steps are SeqCst, hence in one order: either the caller saw
-    /// room, or it is seen here.
+    /// No wake-up is lost. A caller waits only after it has subscribed to `capacity_freed` and then
+    /// seen all permits in use. The count must fall from there through the low-water mark, and the
+    /// thread that takes it there notifies subscribers afterwards. All four steps are SeqCst and so
+    /// totally ordered: either the caller sees a free slot, or this function sees the caller.
     ///
-    /// The same holds for the bytes of texts, and their limit.
+    /// The same argument applies to the text bytes and their limit.
     fn release(&self, lane: &Lane, what: u64) {
         let left = lane.permits.fetch_sub(what, SeqCst) - what;
         if counts(left).0 == lane.low_water {
@@ -422,7 +430,8 @@ impl PublishQueue {
         }
     }
 
-    /// A place was given up that a loop which is leaving may wait for: see `is_done`.
+    /// Releases an unused slot, and wakes a leaving event loop that may be waiting for it. See
+    /// `is_done`.
     fn abandon(&self, lane: &Lane, what: u64) {
         self.release(lane, what);
         if lane.permits.load(SeqCst) & CLOSED != 0 {
@@ -430,8 +439,8 @@ impl PublishQueue {
         }
     }
 
-    /// Gives no further places: who waits or comes later gets [`Closed`]. Records that are queued
-    /// stay, and places in hand may still be used; see [`is_done`](Self::is_done).
+    /// Fails all waiting and future reservations with [`Closed`]. Queued records remain, and
+    /// reserved slots can still be used. See [`is_done`](Self::is_done).
     pub(crate) fn close(&self) {
         self.stop(CLOSED);
     }
@@ -443,8 +452,10 @@ impl PublishQueue {
         self.room.notify_waiters();
     }
 
-    /// After closing: whether everything that will ever come is out. Writes under way are waited for,
-    /// unless `end`: then those that end later are told that nobody hears of them.
+    /// Returns `true` if the closed queue has drained and can receive no more records.
+    ///
+    /// In-flight writes count as pending unless `abandon_writes` is set. Abandoned writes fail to
+    /// publish when they finish.
     pub(crate) fn is_done(&self, end: bool) -> bool {
         if self.lanes[Priority::High as usize].counts().0 > 0 {
             return false;
@@ -455,30 +466,32 @@ impl PublishQueue {
         if in_use > writes || (writes > 0 && !end) {
             return false;
         }
-        // Fails where a write has just ended; its record is to be taken first.
+        // Fails if a write has just finished, whose record must be dequeued first.
         lane.permits.compare_exchange(permits, permits | ENDED, SeqCst, SeqCst).is_ok()
     }
 
-    /// The loop has ended: nothing is taken out any more.
+    /// Closes the queue and fails in-flight writes, because the event loop has ended.
     pub(crate) fn end(&self) {
         self.stop(CLOSED | ENDED);
         self.drop_changes();
     }
 
-    /// Nobody will answer those who wait for what becomes of a change: they are told by its end. To be called
-    /// after pushing one too, as the loop may have ended in between.
+    /// Discards the queued records if the event loop has ended, which closes the reply channels of
+    /// replicated writes. Call this after pushing such a write too, since the loop may have ended
+    /// concurrently.
     pub(crate) fn drop_changes(&self) {
         let lane = self.writes_lane();
         while lane.permits.load(SeqCst) & ENDED != 0 && lane.records.pop().is_some() {}
     }
 
-    /// Announces that the loop is about to sleep, and from which priorities on it would take a record.
-    /// `true`: it may, and the next push of such a one calls the waker. `false`: one is there already, and
-    /// nothing is to be undone.
+    /// Announces that the event loop is about to sleep, and which priorities it `accepts`.
     ///
-    /// The announcement is written before the queue is looked at; a push writes the record before
-    /// it looks for the announcement (`wake_loop`). A SeqCst fence stands between the two steps on
-    /// either side, so at least one of them sees the other.
+    /// Returns `true` if the loop may sleep; the next push of an accepted priority then calls the
+    /// waker. Returns `false`, with the announcement withdrawn, if such a record is already queued.
+    ///
+    /// This function stores the flag and then checks the queue. A push stores the record and then
+    /// checks the flag, in `wake_loop`. Each side has a SeqCst fence between its two steps, so at
+    /// least one sees the other.
     #[must_use]
     pub(crate) fn prepare_sleep(&self, takes: impl Fn(Priority) -> bool) -> bool {
         for priority in [Priority::Normal, Priority::High] {
@@ -492,11 +505,11 @@ impl PublishQueue {
         false
     }
 
-    /// Ends what [`prepare_sleep`](Self::prepare_sleep) began, whatever woke the loop: pushes need
-    /// not wake it any more. The loop looks into the queue after this, before it sleeps again.
+    /// Withdraws the announcement of [`prepare_sleep`](Self::prepare_sleep), whatever woke the
+    /// event loop. The loop must check the queue again before it next sleeps.
     pub(crate) fn awake(&self) {
         for lane in &self.lanes {
-            lane.sleeping.store(false, Relaxed); // read too late, it costs a needless wake-up
+            lane.sleeping.store(false, Relaxed); // a stale read only causes a spurious wake-up
         }
     }
 
@@ -506,50 +519,51 @@ impl PublishQueue {
         if bytes > 0 {
             self.text_bytes.fetch_add(bytes, SeqCst);
         }
-        lane.records.push(record).expect("invariant: a permit is held for each place");
+        lane.records.push(record).expect("invariant: every queued record holds a permit");
         self.wake_loop(lane);
     }
 
     #[inline]
     fn wake_loop(&self, lane: &Lane) {
-        fence(SeqCst); // partner: the one in `prepare_sleep`
-        // The load keeps the line shared while the loop is awake; the swap picks one waker of many.
+        fence(SeqCst); // Pairs with the fence in `prepare_sleep`.
+        // The load keeps the cache line shared while the loop is awake. The swap elects one
+        // producer to wake it.
         if lane.sleeping.load(Relaxed) && lane.sleeping.swap(false, Relaxed) {
             (self.waker)();
         }
     }
 
-    /// Whether the loop is in this process.
+    /// Returns `false` in a fork of the process that runs the event loop.
     pub(crate) fn is_here(&self) -> bool {
         self.home.is_here()
     }
 
-    /// Ends the loop's sleep.
+    /// Wakes the event loop.
     pub(crate) fn wake(&self) {
         (self.waker)();
     }
 
-    /// Records queued, by priority; a group counts as one.
+    /// Returns the number of queued records by priority. A group counts as one.
     pub(crate) fn queued(&self) -> [usize; Priority::COUNT] {
         self.lanes.each_ref().map(|lane| lane.records.len())
     }
 
-    /// Records queued.
+    /// Returns the total number of queued records.
     pub(crate) fn len(&self) -> usize {
         self.queued().iter().sum()
     }
 
-    /// Records queued and places held, those of writes included.
+    /// Returns the number of permits held by queued records, reserved slots and in-flight writes.
     pub(crate) fn in_use(&self) -> usize {
         self.lanes.iter().map(|lane| lane.counts().0).sum()
     }
 
-    /// Writes under way.
+    /// Returns the number of in-flight writes.
     pub(crate) fn writes(&self) -> usize {
         self.writes_lane().counts().1
     }
 
-    /// The most there can be, of a normal priority.
+    /// Returns the capacity of the normal-priority lane.
     pub(crate) const fn capacity(&self) -> usize {
         self.writes_lane().capacity
     }
@@ -572,9 +586,9 @@ impl fmt::Debug for PublishQueue {
     }
 }
 
-/// Ends when there may be room in the queue, or that was closed.
+/// A future that completes when the queue may have capacity, or has been closed.
 #[derive(Debug)]
-#[must_use = "nothing waits until it is polled"]
+#[must_use = "futures do nothing unless polled"]
 pub struct Room {
     notified: Pin<Box<OwnedNotified>>,
     _waits: Arc<()>,
@@ -592,7 +606,7 @@ impl Future for Room {
     }
 }
 
-/// Places in the queue, held for a moment. Those that are left when it is dropped are given back.
+/// Briefly held queue slots. Unused ones are released on drop.
 #[derive(Debug)]
 #[must_use = "slots that are dropped publish nothing"]
 pub(crate) struct Slots<'a> {
@@ -602,13 +616,14 @@ pub(crate) struct Slots<'a> {
 }
 
 impl Slots<'_> {
-    /// Queues a record. Cannot fail, after closing neither.
+    /// Queues a record. This succeeds even after the queue was closed.
     ///
     /// # Panics
-    /// When more are pushed than were reserved.
+    ///
+    /// Panics if more records are pushed than were reserved.
     #[inline]
     pub(crate) fn push(&mut self, record: Outgoing) {
-        // The permit passes to the record, whose pop gives it back.
+        // The permit passes to the record, and is released when the record is dequeued.
         let left = self.left.checked_sub(record.keys());
         self.left = left.expect("invariant: a slot for each key");
         debug_assert!(std::ptr::eq(self.lane, &self.queue.lanes[record.priority() as usize]));
@@ -622,25 +637,25 @@ impl Drop for Slots<'_> {
     }
 }
 
-/// The place of a write that is under way, or those of a group. Dropping it gives them back.
+/// The queue slots of an in-flight write, one per key. They are released on drop.
 #[derive(Debug)]
-#[must_use = "a place that is dropped publishes nothing"]
+#[must_use = "a write slot that is dropped publishes nothing"]
 pub(crate) struct Place {
     queue: Arc<PublishQueue>,
-    /// How many are to be given back.
+    /// The number of slots to release on drop.
     held: usize,
 }
 
 impl Place {
-    /// Queues the write's record, which has as many keys as there are places; false when the loop has
-    /// ended, or is in another process, and nobody will hear of it.
+    /// Queues the write's record, which must have one key per slot. Returns `false`, and publishes
+    /// nothing, if the event loop has ended or runs in another process.
     pub(crate) fn push(mut self, record: Outgoing) -> bool {
         if !self.queue.home.is_here() {
             return false;
         }
-        debug_assert_eq!(record.keys(), self.held, "a place for each key");
+        debug_assert_eq!(record.keys(), self.held, "expected one slot per key");
         let lane = self.queue.writes_lane();
-        // Widening.
+        // The cast widens.
         let writes = WRITE * self.held as u64;
         let end = |permits| (permits & ENDED == 0).then(|| permits - writes);
         if lane.permits.fetch_update(SeqCst, SeqCst, end).is_err() {
@@ -651,7 +666,7 @@ impl Place {
         true
     }
 
-    /// Whether a text that is no key may be added: not while as many bytes are queued as may be.
+    /// Returns `true` if the text limit allows the record to carry more than its key.
     pub(crate) fn takes_text(&self) -> bool {
         self.queue.text_bytes.load(Relaxed) <= TEXT_BYTES_MAX
     }

@@ -1,4 +1,4 @@
-//! The queue under threads: nothing lost, nobody left waiting, no wake-up missed.
+//! Tests of the publish queue, including lost records and lost wake-ups under concurrency.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex};
@@ -10,7 +10,7 @@ use pollster::block_on;
 
 use super::*;
 
-/// Nothing here takes a second; a test that waits this long has found a lost wake-up.
+/// Every test normally takes under a second, so reaching this timeout indicates a lost wake-up.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn record(hash: u64) -> Outgoing {
@@ -30,7 +30,7 @@ fn quiet(capacity: usize) -> PublishQueue {
     PublishQueue::new(capacity, Box::new(|| {}))
 }
 
-/// A place for one record; waits for it as the callers of a cache do.
+/// Reserves one slot, waiting for capacity as a cache's callers do.
 fn reserve(queue: &PublishQueue) -> Result<Slots<'_>, Closed> {
     loop {
         let room = queue.room();
@@ -49,12 +49,12 @@ fn drain(queue: &PublishQueue, max: usize, sink: impl FnMut(Outgoing)) -> usize 
 fn until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "waited too long until {what}");
+        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
         thread::yield_now();
     }
 }
 
-/// Wakes who waits, and remembers one call that came before, as the loop's event does.
+/// A wake-up signal that, like the event loop's, remembers a notification sent before the wait.
 #[derive(Default)]
 struct Wakes {
     rung: Mutex<bool>,
@@ -73,7 +73,7 @@ impl Wakes {
         let rung = self.rung.lock().unwrap();
         let (mut rung, timeout) =
             self.ring.wait_timeout_while(rung, PATIENCE, |rung| !*rung).unwrap();
-        assert!(!timeout.timed_out(), "slept through a wake-up");
+        assert!(!timeout.timed_out(), "missed a wake-up");
         *rung = false;
     }
 }
@@ -147,7 +147,7 @@ fn who_waits_is_woken_though_others_take_every_place_that_becomes_free() {
         queue.try_reserve(1, Priority::Normal).unwrap().push(record(hash));
     }
     for listener in waiting {
-        assert!(listener.now_or_never().is_some(), "it would wait for ever");
+        assert!(listener.now_or_never().is_some(), "the waiter should have been woken");
     }
 }
 
@@ -156,9 +156,9 @@ fn only_the_first_push_wakes_a_sleeping_loop() {
     let (queue, bell) = belled(8);
     let rings = || bell.rings.load(SeqCst);
     reserve(&queue).unwrap().push(record(1));
-    assert!(!queue.prepare_sleep(|_| true), "a record is there");
+    assert!(!queue.prepare_sleep(|_| true), "should not sleep while a record is queued");
     reserve(&queue).unwrap().push(record(2));
-    assert_eq!(rings(), 0, "the loop is awake");
+    assert_eq!(rings(), 0, "an awake loop should not be woken");
     assert_eq!(drain(&queue, 8, drop), 2);
     assert!(queue.prepare_sleep(|_| true));
     reserve(&queue).unwrap().push(record(3));
@@ -169,10 +169,10 @@ fn only_the_first_push_wakes_a_sleeping_loop() {
     assert!(queue.prepare_sleep(|_| true));
     queue.awake();
     reserve(&queue).unwrap().push(record(5));
-    assert_eq!(rings(), 1, "something else had woken it");
+    assert_eq!(rings(), 1, "a loop that woke for another reason should not be woken again");
 }
 
-/// A consumer that has failed must not leave its producers waiting.
+/// Closes the queue on drop, so that a failed consumer does not leave producers blocked.
 struct CloseAtEnd<'a>(&'a PublishQueue);
 
 impl Drop for CloseAtEnd<'_> {
@@ -181,8 +181,8 @@ impl Drop for CloseAtEnd<'_> {
     }
 }
 
-/// Producers push in bursts, so that the consumer falls asleep between them; every record must
-/// come, from each producer in order.
+/// Asserts that every record arrives, in order per producer, and returns the number of wake-ups.
+/// Producers push in bursts, so that the consumer sleeps in between.
 fn nothing_is_lost(capacity: usize, producers: u64, each: u64, burst: u64) -> usize {
     let (queue, bell) = belled(capacity);
     let stop = AtomicBool::new(false);
@@ -194,7 +194,9 @@ fn nothing_is_lost(capacity: usize, producers: u64, each: u64, burst: u64) -> us
                 for number in 0..each {
                     if number % burst == 0 && producer == 0 {
                         let before = seen.load(SeqCst);
-                        until("some came", || queue.len() == 0 || seen.load(SeqCst) > before);
+                        until("the consumer makes progress", || {
+                            queue.len() == 0 || seen.load(SeqCst) > before
+                        });
                     }
                     reserve(queue).unwrap().push(record(producer << 32 | number));
                 }
@@ -236,7 +238,7 @@ fn four_producers_lose_nothing_through_a_narrow_queue() {
 fn no_wake_up_is_missed() {
     // One producer that waits until all is consumed makes the consumer sleep nearly every time.
     let rings = nothing_is_lost(64, 1, 100_000, 1);
-    assert!(rings > 100, "the consumer hardly slept: {rings}");
+    assert!(rings > 100, "expected the consumer to sleep often, got {rings} wake-ups");
 }
 
 fn high(hash: u64) -> Outgoing {
@@ -267,7 +269,7 @@ fn a_loop_that_takes_only_a_high_priority_sleeps_until_there_is_such_a_record() 
     reserve(&queue).unwrap().push(record(1));
     assert!(queue.prepare_sleep(|priority| priority == Priority::High));
     reserve(&queue).unwrap().push(record(2));
-    assert_eq!(rings(), 0, "there is no room for it");
+    assert_eq!(rings(), 0, "a normal record should not wake the loop");
     queue.try_reserve(1, Priority::High).unwrap().push(high(7));
     assert_eq!(rings(), 1);
 }
@@ -281,6 +283,6 @@ fn nobody_gets_a_place_while_too_many_bytes_are_queued() {
     let waits = queue.room();
     assert_eq!(queue.try_reserve(1, Priority::Normal).unwrap_err(), TryReserveError::Backpressure);
     assert_eq!(drain(&queue, 1, drop), 1);
-    assert!(waits.now_or_never().is_some(), "it would wait for ever");
+    assert!(waits.now_or_never().is_some(), "the waiter should have been woken");
     assert!(queue.try_reserve(1, Priority::Normal).is_ok());
 }
