@@ -6,12 +6,12 @@ pub use weft_proto::hostile::{Decoder, Target, section_kinds};
 
 use crate::types::ConsistencyToken;
 
-/// A token that a client shows, and that it was perhaps not given.
+/// Parses a consistency token, which is untrusted client input.
 fn token(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes)
         && let Ok(token) = text.parse::<ConsistencyToken>()
     {
-        assert_eq!(token.to_string().parse(), Ok(token), "a token comes back");
+        assert_eq!(token.to_string().parse(), Ok(token), "token should round-trip");
     }
 }
 

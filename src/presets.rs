@@ -6,7 +6,7 @@ use crate::mesh::{Mesh, Multicast, StartError};
 use crate::replicated::{Replicated, ReplicatedError};
 use crate::types::{Codec, Raw};
 
-/// The group by which the peers of one host find each other.
+/// The multicast group through which peers on one host discover each other.
 const GROUP: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(239, 255, 87, 70)), 7947);
 

@@ -40,8 +40,8 @@ pub const SOCKET_BUFFER_DEFAULT: usize = 4 * 1024 * 1024;
 ///
 /// Created by [`Mesh::builder`] or [`Mesh::standalone`]. Every setting has a default, and settings
 /// are validated by [`start`](MeshBuilder::start). A standalone mesh uses only the name, region,
-/// zone, scopes and [`clock`](MeshBuilder::clock). It names any other setting in a warning, which is
-/// logged and shown in [`Mesh::status`].
+/// zone, scopes and [`clock`](MeshBuilder::clock). It names any other setting in a warning, which
+/// is logged and shown in [`Mesh::status`].
 ///
 /// # Examples
 ///
@@ -85,8 +85,10 @@ pub struct MeshBuilder {
     time: Option<TimeSource>,
 }
 
-/// The host's name and a random number. Process ids don't do: in containers they begin at 1, and those on
-/// the host's network share its name too.
+/// Returns the host name followed by a random number.
+///
+/// A process ID would not be unique: IDs start at 1 in every container, and containers on the
+/// host's network also share its name.
 fn default_name() -> Result<String, StartError> {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
         .ok()
@@ -535,7 +537,7 @@ impl MeshBuilder {
         let mut facts = vec![("version".to_owned(), version)];
         facts.extend(self.facts);
         let name = PeerName::new(&profile.name)?;
-        // Address and lifetime are not known before the start, which puts them in.
+        // The address and generation are placeholders, which are replaced at startup.
         let node = NodeConfig {
             keys,
             region,

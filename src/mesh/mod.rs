@@ -92,7 +92,7 @@ struct Inner {
     registry: Arc<Registry>,
     spaces: Arc<Spaces>,
     publisher: Publisher,
-    /// None in a standalone mesh.
+    /// `None` in a standalone mesh.
     running: Option<Arc<Running>>,
     started_at: Instant,
     profile: Profile,
@@ -377,7 +377,7 @@ impl Mesh {
         .with_deprecated_fields()
     }
 
-    /// What became of callers who waited for other regions.
+    /// Locks the statistics of waits for other regions.
     pub(crate) fn operations(&self) -> MutexGuard<'_, OperationStats> {
         self.inner.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -517,7 +517,7 @@ impl Mesh {
             if done(&status) {
                 return Some(status);
             }
-            // The loop may sleep for a second, not knowing that somebody looks.
+            // The loop may be sleeping for a second, unaware that the view is now being read.
             running?.shared.wake.wake();
             woken(changed?).await;
         }
@@ -542,13 +542,14 @@ impl Mesh {
         }
     }
 
-    /// The name that the meshes of all regions have.
+    /// Returns the cluster name without its region suffix.
     #[cfg(feature = "regions")]
     pub(crate) fn common_name(&self) -> &str {
         self.inner.cluster.common()
     }
 
-    /// For who publishes what nobody here has said.
+    /// Returns the registry and publisher, which the `region` module uses directly, for example to
+    /// publish imported records.
     #[cfg(feature = "regions")]
     pub(crate) fn parts(&self) -> (&Arc<Registry>, &Publisher) {
         (&self.inner.registry, &self.inner.publisher)
@@ -617,7 +618,7 @@ impl Mesh {
         self.inner.running.clone().map(|running| running as Membership)
     }
 
-    /// What watchers share with the loop, if there is one.
+    /// Returns the watch channel, or `None` if no event loop is running.
     fn watchers(&self) -> Option<&Arc<Channel>> {
         let running = self.inner.running.as_ref().filter(|running| !running.is_stopped());
         running.map(|running| &running.shared.watchers)

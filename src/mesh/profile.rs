@@ -15,7 +15,7 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    /// Logs and returns a warning if a mesh of this `kind` was given settings that it `ignores`.
+    /// Logs and returns a warning if a mesh of this `kind` was given any `ignored` settings.
     ///
     /// These are not errors, so that one function can configure both kinds of mesh.
     pub(super) fn warn(kind: &str, ignores: &[&str]) -> Option<String> {

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use super::{Mesh, Status};
 
-/// A peer that a live one can't reach is not ready when its caches have not been provably fresh for
-/// this long: some ten times as long as repair through others takes on a bad path.
+/// The horizon age at which `reached` fails if a live member's records cannot arrive directly. This
+/// is about ten times as long as repair through other peers takes on a bad path.
 const STARVED_AFTER: Duration = Duration::from_secs(5);
 
-/// Seeds that are there ask every 19 s at least, and refuse a peer with another key as often: who has
-/// heard nothing of the kind for so long is the first one for good.
+/// Uptime after which a peer's assumption that it is the first member becomes permanent. Running
+/// seeds send a request at least every 19 seconds, so a key mismatch would have been noticed by
+/// then.
 const SURELY_FIRST_MS: u64 = 60_000;
 
 /// The result of one readiness check, returned by [`Mesh::gates`].
@@ -39,10 +40,10 @@ impl Gate {
     }
 }
 
-/// What was seen of the gates so far.
+/// The configuration and latched results of the readiness checks.
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
-    /// Someone is expected to be there: seeds or a multicast group were given.
+    /// Whether seeds or a multicast group are configured.
     expects_peers: bool,
     /// Live members needed to become ready, including this peer.
     min_members: usize,
@@ -100,12 +101,11 @@ impl Mesh {
 }
 
 impl Readiness {
-    /// `expects_peers`: seeds or a multicast group were given.
     pub(super) fn new(expects_peers: bool, min_members: usize) -> Self {
         Self { expects_peers, min_members, ..Self::default() }
     }
 
-    /// From now on the peer is not ready.
+    /// Makes the `staying` check fail from now on.
     pub(super) fn begin_leaving(&self) {
         self.leaving.store(true, Ordering::Relaxed);
     }
@@ -118,10 +118,10 @@ impl Readiness {
         self.expects_peers.then(|| format!("this peer is isolated: {reason}"))
     }
 
-    /// Which gates are open, and why the others aren't.
-    // The latches are independent flags and publish nothing else: relaxed suffices.
+    /// Evaluates the readiness checks and updates the latches.
+    // Relaxed: the latches are independent flags that publish no other data.
     fn gates(&self, status: &Status) -> Vec<Gate> {
-        // Alive includes this peer.
+        // `members_alive` includes this peer.
         let met = status.members_alive > 1;
         let is_surely_first = status.is_first && status.uptime_ms > SURELY_FIRST_MS;
         if met || !self.expects_peers || is_surely_first {
@@ -129,7 +129,7 @@ impl Readiness {
         }
         let joined = status.is_first || self.joined.load(Ordering::Relaxed);
         let missing: u64 = status.streams.iter().filter(|s| s.alive).map(|s| s.missing).sum();
-        // Nothing can be known to be missing before the heads of those who are there are known.
+        // Missing records cannot be counted until the heads of the live members are known.
         let heads_known = status.joined || !met;
         let has_all = joined && heads_known && missing == 0;
         if has_all {
@@ -137,7 +137,7 @@ impl Readiness {
         }
         let caught_up = joined && self.caught_up.load(Ordering::Relaxed);
         let unheard = &status.unheard;
-        // Where others pass them on, something is missing now and then, and never for long.
+        // When other peers relay the records, some are missing at times, but only briefly.
         let fresh = status.horizon.age.is_some_and(|age| age < STARVED_AFTER);
         let reached = unheard.is_empty() || missing == 0 || fresh;
         let blocked = format!(
@@ -218,13 +218,13 @@ mod tests {
         let readiness = Readiness::new(true, 1);
         let reached = |status: &Status| open(&readiness.gates(status))[2];
         status.unheard = vec!["b".to_owned()];
-        assert!(reached(&status), "nothing is missing");
+        assert!(reached(&status), "should pass while no records are missing");
         let mut stream = StreamStatus::default();
         (stream.alive, stream.missing) = (true, 5);
         status.streams = vec![stream];
         assert!(!reached(&status));
         status.horizon.age = Some(Duration::from_millis(300));
-        assert!(reached(&status), "it has been without for a moment only");
+        assert!(reached(&status), "should pass while the horizon is recent");
     }
 
     #[test]
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(
             open(&first.gates(&status)),
             [true; 4],
-            "though it has not heard what that one has"
+            "should stay ready before the new peer's head is known"
         );
     }
 
@@ -280,7 +280,7 @@ mod tests {
         (status.is_first, status.uptime_ms) = (true, 60_001);
         assert_eq!(open(&first.gates(&status)), [true; 4]);
         status.is_first = false;
-        assert_eq!(open(&first.gates(&status)), [true; 4], "whatever comes later");
+        assert_eq!(open(&first.gates(&status)), [true; 4], "should have latched after a minute");
         assert_eq!(open(&Readiness::new(false, 1).gates(&status)), [true; 4]);
     }
 }

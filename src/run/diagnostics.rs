@@ -15,15 +15,16 @@ use weft_proto::time::{Instant, Now};
 use crate::log;
 use crate::net::{self, MulticastPort};
 
-/// Seeds that are there have answered after this.
+/// The time within which a running seed is expected to respond.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// A flood of packets from many addresses does not fill the log.
+/// Minimum interval between logged warnings, so that packets from many addresses cannot flood the
+/// log.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Why peers don't find together, as far as can be seen from here.
+/// The likely causes of discovery failures, as observed by this peer.
 #[derive(Debug, Default)]
 pub(super) struct Diagnostics {
-    /// The seeds that are not this peer itself.
+    /// The seed addresses, excluding this peer's own.
     seeds: Vec<SocketAddr>,
     warnings: Vec<String>,
     shut_out: Option<String>,
@@ -37,15 +38,15 @@ impl Diagnostics {
         self.seeds = seeds.iter().copied().filter(|seed| *seed != own).collect();
     }
 
-    /// When to look again, though nothing has happened: that nobody was found, or that nothing more is
-    /// heard of those who refuse this peer.
+    /// Returns when to update even if nothing happens: when the seed timeout expires, and then
+    /// periodically while this peer is rejected, to notice when the rejections stop.
     pub(super) fn due(&self, started_at: Instant) -> Option<Instant> {
         let at = started_at + ANSWER_WITHIN;
         let again = self.shut_out.is_some().then(|| self.looked_at + ANSWER_WITHIN);
         if self.looked_at < at { Some(at) } else { again }
     }
 
-    /// Looks again.
+    /// Recomputes the warnings, and logs them if any is new.
     pub(super) fn look(
         &mut self,
         node: &Node,
@@ -70,8 +71,8 @@ impl Diagnostics {
                     .to_owned(),
             );
         }
-        // Others may have any key. Seeds are meant to be of this mesh: with theirs refused, this is not
-        // its first peer.
+        // Arbitrary senders may use any key, but seeds are expected to belong to this mesh. If a
+        // seed's packets are rejected, this peer is not the first member.
         self.shut_out = if !is_alone {
             None
         } else if answered {
@@ -97,23 +98,23 @@ impl Diagnostics {
         }
     }
 
-    /// Why this peer has met nobody, though others are there.
+    /// Returns the reason why this peer is isolated although other peers evidently exist.
     pub(super) fn shut_out(&self) -> Option<String> {
         self.shut_out.clone()
     }
 
-    /// Whether nobody was found, and nothing tells of others.
+    /// Returns `true` if no peer was found in time and there is no evidence of any.
     pub(super) const fn is_first(&self) -> bool {
         self.is_first
     }
 
-    /// For the status.
+    /// Returns the current warnings.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.warnings.iter().cloned()
     }
 }
 
-/// Why a peer with seeds has met nobody, or nobody is left.
+/// Explains why this peer has no live members.
 fn why_alone(node: &Node, now: Now, bound: SocketAddr) -> String {
     let own = node.config().addr;
     if !bound.ip().is_unspecified() && !net::is_here(bound.ip()) {
@@ -151,7 +152,8 @@ fn why_alone(node: &Node, now: Now, bound: SocketAddr) -> String {
     format!("{} responds at {from} but does not admit this peer; see its warnings", by.name)
 }
 
-/// From where packets came that are refused before anything in them is read, and why.
+/// Returns the source of recent packets that were rejected before parsing, with a warning for each
+/// cause.
 fn refused(node: &Node, now: Now) -> Vec<(SocketAddr, String)> {
     let has_keys = node.keys().is_some();
     let key = node.refused_key(now).map(|(from, key)| (from, other_key(key, has_keys)));
@@ -205,11 +207,11 @@ mod tests {
             diagnostics.warnings().collect::<Vec<_>>().join("\n")
         };
         let text = "packets sent to 127.0.0.1:2 come back to this peer";
-        assert!(!warnings(&node).contains(text), "the seed is only silent");
+        assert!(!warnings(&node).contains(text), "a silent seed should not be reported as a loop");
 
         let mut packet = Vec::new();
         node.handle_timeout(at(1));
-        node.poll_transmit(at(1), &mut packet).expect("it asks its seed");
+        node.poll_transmit(at(1), &mut packet).expect("the node should contact its seed");
         node.handle_datagram(at(1), balancer, Via::Unicast, &packet);
         assert!(warnings(&node).contains(text));
     }

@@ -26,26 +26,27 @@ use crate::net;
 use crate::peer::Peer;
 use crate::view::Metrics;
 
-/// How often the view is published while things change and somebody looks.
+/// Interval between views while the state is changing and the view is being read.
 const VIEW_EVERY: Duration = Duration::from_millis(50);
-/// How often while nobody does. Changes of members don't wait.
+/// Interval between views that are not being read. Membership changes are published immediately.
 const VIEW_UNREAD_EVERY: Duration = Duration::from_secs(1);
-/// How often it is seen to that the caches' housekeeping goes on; no reason to wake up.
+/// Minimum interval between checks that the cache housekeeping threads are running. The loop does
+/// not wake up just for this check.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long a leaving loop goes on sending its goodbyes: the membership repeats them twice, the
-/// last time after 300 ms.
+/// How long the loop keeps running after it announces its departure. The membership protocol
+/// repeats the announcement twice, the last time after 300 ms.
 const GOODBYE: Duration = Duration::from_millis(350);
 
-/// How long leaving takes at most: the node's two seconds, and some for records that still wait in the
-/// queue and for goodbyes. What has not left by then is lost.
+/// Time limit for leaving: the node's two seconds, plus time to drain the publish queue and
+/// announce the departure. Anything unsent by then is lost.
 const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Members and seeds whose direction is looked up when the addresses have changed.
+/// Maximum number of members and seeds whose route is looked up when the host's addresses change.
 const DIRECTIONS_MAX: usize = 16;
 
-/// What the loop owns.
+/// The state owned by the event loop thread.
 pub(crate) struct EventLoop {
-    /// First, so that a panic is known before anything else is dropped.
+    /// Declared first, so that a panic is reported before any other field is dropped.
     _end: End,
     pub(super) settings: Settings,
     pub(super) peer: Peer,
@@ -56,24 +57,24 @@ pub(crate) struct EventLoop {
     seeds: watch::Receiver<Seeds>,
     interfaces: Interfaces,
     pub(super) warnings: Vec<String>,
-    /// What is said of another peer with our name, and since when.
+    /// The warning about another peer with this peer's name, and when it was last raised.
     pub(super) namesake: Option<(String, Instant)>,
     pub(super) seed_warnings: Vec<String>,
     pub(super) diagnostics: Diagnostics,
     pub(super) started_at: Instant,
     confirmed: bool,
-    /// When the loop ends at the latest, once it is leaving.
+    /// The deadline for stopping. Set once the peer starts to leave.
     stop_at: Option<Instant>,
     key_changes: KeyChanges,
     refreshes: Vec<oneshot::Sender<()>>,
     view_at: Instant,
     view_stale: bool,
-    /// When the caches' housekeeping is to be looked after.
+    /// When to next check the cache housekeeping threads.
     look_at: Instant,
 }
 
 impl EventLoop {
-    #[expect(clippy::too_many_arguments, reason = "called once, by the function that makes them")]
+    #[expect(clippy::too_many_arguments, reason = "called only by `open`, which creates them")]
     pub(super) fn new(
         settings: Settings,
         node: Node,
@@ -119,7 +120,7 @@ impl EventLoop {
         Arc::clone(&self.shared)
     }
 
-    /// Runs until the mesh was left; then what works beside the loop is to be stopped.
+    /// Runs until the peer has left the mesh. Returns the background tasks for the caller to stop.
     pub(super) fn run(mut self) -> (Directory, Resolver) {
         let is_over = || self.shared.leave.load(Ordering::Acquire) || self.commands.is_closed();
         self.shared.registry.resumption().wait_for_caches(is_over);
@@ -151,8 +152,8 @@ impl EventLoop {
         self.publish_view(now());
         self.shared.confirmed.store(self.confirmed, Ordering::Release);
         self.shared.end();
-        // A caller that waits for the end may bind the port anew, or end the process: the sockets go
-        // first, and then the commands, which tells them.
+        // Closing the command channel releases callers that wait for the loop to stop. They may
+        // rebind the port or exit at once, so close the sockets first.
         drop(self.io.sockets);
         drop(self.commands);
         (self.io.directory, self.resolver)
@@ -162,7 +163,7 @@ impl EventLoop {
         if self.shared.leave.load(Ordering::Acquire) {
             self.begin_leaving(moment);
         }
-        // Whoever leaves more meanwhile ends the sleep that follows.
+        // A caller that queues a command after this point also wakes the loop.
         let mut taken = 0;
         while taken < COMMANDS_MAX {
             match self.commands.try_recv() {
@@ -172,7 +173,7 @@ impl EventLoop {
                 }
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => {
-                    // The last handle is gone.
+                    // The last handle was dropped.
                     self.begin_leaving(moment);
                     break;
                 }
@@ -182,7 +183,7 @@ impl EventLoop {
             self.shared.commands_taken.notify_waiters();
         }
         if taken == COMMANDS_MAX {
-            // There may be more, or that the last handle is gone.
+            // The channel may have more commands, or may have been closed.
             self.shared.wake.wake();
         }
         if self.key_changes.look(&mut self.peer.node, moment.at) {
@@ -227,14 +228,14 @@ impl EventLoop {
         }
     }
 
-    /// Looks at what a turn brought, other than effects on the caches.
+    /// Handles the events of the last iteration, other than their effects on the caches.
     fn take_news(&mut self, moment: Now) {
         self.view_stale |= std::mem::take(&mut self.io.is_news);
         for event in std::mem::take(&mut self.io.members) {
             self.note_member(moment, event);
         }
         if let Some(confirmed) = self.io.left.take() {
-            // The other peers stop sending to this one as soon as they see its goodbye.
+            // Other peers stop sending records to this one as soon as they see that it has left.
             self.shared.registry.stop();
             self.confirmed = confirmed;
             let alone = self.peer.node.live_members() == 0;
@@ -277,7 +278,7 @@ impl EventLoop {
                     self.namesake = Some((warning.clone(), moment.at));
                     log::error!("{warning}");
                 } else {
-                    // The view warns of it as long as the other one lives.
+                    // The status shows this warning for as long as the other peer is live.
                     let own = own.clone();
                     log::error!("{warning} (this peer continues as {own})");
                 }
@@ -299,7 +300,7 @@ impl EventLoop {
         if let Some(chosen) = self.interfaces.changed_multicast()
             && let Some(port) = &mut self.io.sockets.multicast
         {
-            // What is refused was logged, and the view tells of a group that no other host hears.
+            // Failures are already logged, and the status warns if multicast reaches no other host.
             let _ = port.rejoin(chosen);
             let on: Vec<_> = port.group().interfaces().iter().map(|one| &*one.name).collect();
             let on = on.join(" ");
@@ -308,7 +309,8 @@ impl EventLoop {
         }
     }
 
-    /// Hands the node the host's addresses: first the one from which most others are reached.
+    /// Passes the host's addresses to the node, ordered by how many members and seeds are routed
+    /// from each.
     fn use_addresses(&mut self, moment: Now, mut addresses: Vec<SocketAddr>) {
         let own = &self.peer.node.config().name;
         let others = self.peer.node.members().filter(|(identity, _)| identity.name != *own);
@@ -319,7 +321,7 @@ impl EventLoop {
         let has_others =
             self.peer.node.members().count() > 1 || !self.seeds.borrow().addrs.is_empty();
         if has_others && facing.is_empty() {
-            // The network is gone for a moment: what is left of it leads to nobody.
+            // The network is temporarily down: no remaining address has a route to any peer.
             return;
         }
         let leading = |addr: &SocketAddr| facing.iter().filter(|ip| **ip == addr.ip()).count();
@@ -329,7 +331,7 @@ impl EventLoop {
     }
 
     fn take_seeds(&mut self, moment: Now) {
-        // The resolver lives as long as this does.
+        // This cannot fail, because the resolver lives as long as the loop.
         if self.seeds.has_changed().unwrap_or(false) {
             self.use_seeds(moment);
         }
@@ -350,10 +352,10 @@ impl EventLoop {
         self.view_stale = true;
     }
 
-    /// When the view is to be published again: when it has become old, and when there is something
-    /// to warn of.
+    /// Returns when to publish the next view, either because the current one is stale or because
+    /// the diagnostics are due.
     fn view_due(&self) -> Option<Instant> {
-        // Relaxed: read too late, it costs a delay.
+        // Relaxed: an outdated value only delays the next view.
         let read = self.shared.view_read.load(Ordering::Relaxed);
         let every = if read { VIEW_EVERY } else { VIEW_UNREAD_EVERY };
         let stale = self.view_stale.then(|| self.view_at + every);
@@ -411,7 +413,7 @@ impl EventLoop {
         metrics
     }
 
-    /// When something is due by itself.
+    /// Returns the earliest timer deadline.
     fn deadline(&self) -> Option<Instant> {
         [self.peer.deadline(), self.view_due(), self.stop_at, self.key_changes.due()]
             .into_iter()
@@ -419,12 +421,12 @@ impl EventLoop {
             .min()
     }
 
-    /// Sleeps until a datagram, a call, or the deadline.
+    /// Sleeps until a datagram arrives, another thread wakes the loop or a timer expires.
     fn sleep(&mut self) {
-        // What the window has no room for must not keep the loop awake.
+        // Records that do not fit in the send window must not keep the loop awake.
         let takes = |priority| self.peer.node.has_room_for(priority);
         let timeout = if !self.shared.queue.prepare_sleep(takes) {
-            // There is more to publish: only a look at the sockets.
+            // More records are ready to publish, so poll the sockets without blocking.
             Some(Duration::ZERO)
         } else {
             self.deadline().map(|deadline| deadline.saturating_since(now().at))

@@ -12,22 +12,24 @@ use tokio::sync::watch;
 
 use crate::net::{self, Interface, MulticastPort};
 
-/// How often they are looked at: a tenth of a millisecond each time, and the mesh has taken nobody for
-/// dead by then who only moved.
+/// Polling interval. A poll takes about 0.1 ms, and a new address is found before the other peers
+/// declare this one down.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What was found last.
+/// The latest results of polling the network interfaces.
 pub(super) struct Interfaces {
-    /// The host's addresses, where the peer is to find out by itself which one others reach.
+    /// The host's addresses, if the peer chooses its own advertised address.
     addresses: Option<watch::Receiver<Vec<SocketAddr>>>,
-    /// Where the multicast group is to be joined, if there is one.
+    /// The interfaces on which to join the multicast group, if there is one.
     multicast: Option<watch::Receiver<Vec<Interface>>>,
 }
 
 impl Interfaces {
-    /// Looks on the current tokio runtime, until this is dropped, and calls `wake` after each change. `bind`:
-    /// where the peer listens, if it may tell others any address of the host. `names`: the interfaces that
-    /// the group is to be joined on, if not on all.
+    /// Starts polling on the current tokio runtime until the result is dropped. Calls `wake` after
+    /// each change.
+    ///
+    /// `bind` is the bound address, if the peer may advertise any address of the host. `names`
+    /// lists the interfaces for multicast, and is empty to use all of them.
     pub(super) fn follow(
         bind: Option<SocketAddr>,
         multicast: Option<&MulticastPort>,
@@ -35,15 +37,15 @@ impl Interfaces {
         wake: impl Fn() + Clone + Send + 'static,
     ) -> Self {
         let addresses = bind.map(|bind| {
-            // Without a network there is nothing better to tell than before.
+            // If the host has no address at all, keep the previous ones.
             let look = move || Some(net::reachable_at(bind)).filter(|found| !found.is_empty());
             let mut addresses = follow(net::reachable_at(bind), look, wake.clone());
-            addresses.mark_changed(); // the peer has not been told any yet
+            addresses.mark_changed(); // The node has not received the initial list yet.
             addresses
         });
         let multicast = multicast.map(|port| {
             let group = port.group().addr();
-            // One that is named and gone may come back.
+            // Ignore errors: a named interface that has disappeared may come back.
             let look = move || MulticastPort::choose(group, &names).ok();
             follow(port.group().interfaces().to_vec(), look, wake)
         });
@@ -61,7 +63,8 @@ impl Interfaces {
     }
 }
 
-/// Looks again and again, until nobody reads what was found.
+/// Spawns a task that calls `poll` periodically and publishes changes until the receiver is
+/// dropped.
 fn follow<T: PartialEq + Send + Sync + 'static>(
     known: T,
     look: impl Fn() -> Option<T> + Send + 'static,
@@ -85,7 +88,7 @@ fn follow<T: PartialEq + Send + Sync + 'static>(
     found
 }
 
-/// What was found since this was last asked.
+/// Returns the current value if it has changed since the last call.
 fn news<T: Clone>(found: &mut Option<watch::Receiver<T>>) -> Option<T> {
     let found = found.as_mut()?;
     found.has_changed().unwrap_or(false).then(|| found.borrow_and_update().clone())

@@ -13,15 +13,16 @@ use super::watchers::Watchers;
 use crate::directory::Directory;
 use crate::peer::{Driver, Event};
 
-/// The sockets, the directory and the watchers of a real process.
+/// The [`Driver`] that owns the sockets, the metadata directory and the watchers.
 pub(super) struct Io {
     pub(super) sockets: Sockets,
     pub(super) directory: Directory,
     pub(super) watchers: Watchers,
-    /// What this turn brought, for the loop to look at: whether anything arrived or was issued, changes of
-    /// members, and the end.
+    /// Whether a packet was received or a record was published in this iteration.
     pub(super) is_news: bool,
+    /// The membership events of this iteration.
     pub(super) members: Vec<MemberEvent>,
+    /// Set when the node has left the mesh, to whether a peer confirmed its head.
     pub(super) left: Option<bool>,
 }
 

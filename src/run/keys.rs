@@ -10,13 +10,13 @@ use weft_proto::time::Instant;
 
 use super::KeyCommand;
 
-/// How long peers may take to say which keys they have: one that does not answer for so long is
-/// down, or does not have the key.
+/// How long to wait for peers to report their keys. A peer that has not responded by then is down
+/// or lacks the key.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-/// Between two looks at what they said. Those who have not answered are asked again at each.
+/// Interval between attempts. Each attempt repeats the request to peers that have not responded.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Changes that wait at once: people make them, one after the other. One more is decided by what is
-/// known when it comes.
+/// Maximum number of pending changes. Operators make changes one at a time, so this is ample. An
+/// excess change is decided at once from the reports already received.
 const CHANGES_MAX: usize = 16;
 
 type Answer = oneshot::Sender<Result<(), KeyRefusal>>;
@@ -27,7 +27,7 @@ struct Change {
     answer: Answer,
 }
 
-/// Changes of keys that wait for the answers of other peers.
+/// Keyring changes that are waiting for responses from other peers.
 #[derive(Default)]
 pub(super) struct KeyChanges {
     waiting: Vec<Change>,
@@ -35,7 +35,7 @@ pub(super) struct KeyChanges {
 }
 
 impl KeyChanges {
-    /// Carries a command out, now or when the others have answered.
+    /// Queues a command, and requests the peers' keys if the command depends on them.
     pub(super) fn begin(
         &mut self,
         node: &mut Node,
@@ -52,12 +52,13 @@ impl KeyChanges {
         self.look_at = now;
     }
 
-    /// When to look again, if anything waits.
+    /// Returns the time of the next attempt, if any change is pending.
     pub(super) fn due(&self) -> Option<Instant> {
         (!self.waiting.is_empty()).then_some(self.look_at)
     }
 
-    /// Carries out what can be by now. Returns whether anything was decided.
+    /// Attempts the pending changes if they are due. Returns `true` if any was completed or
+    /// cancelled.
     pub(super) fn look(&mut self, node: &mut Node, now: Instant) -> bool {
         if self.due().is_none_or(|at| at > now) {
             return false;
@@ -65,7 +66,7 @@ impl KeyChanges {
         self.look_at = now + LOOK_EVERY;
         let before = self.waiting.len();
         for change in std::mem::take(&mut self.waiting) {
-            // A caller that no longer waits for a change does not want it any more.
+            // The caller has stopped waiting, which cancels the change.
             if change.answer.is_closed() {
                 continue;
             }
@@ -79,7 +80,7 @@ impl KeyChanges {
             if is_open && now < change.until {
                 self.waiting.push(change);
             } else {
-                // The caller may have stopped waiting just now.
+                // The caller may have stopped waiting since the check above.
                 let _ = change.answer.send(outcome);
             }
         }

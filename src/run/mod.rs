@@ -48,63 +48,65 @@ use crate::replicated::Spaces;
 use crate::view::View;
 use crate::watch::Channel;
 
-/// Commands waiting for the loop, which takes so many in one turn. Callers wait while there is no room.
+/// Capacity of the command channel, and the most commands handled per iteration. Callers wait while
+/// the channel is full.
 const COMMANDS_MAX: usize = 64;
 
-/// What can be done about keys.
+/// A change to the keyring.
 #[derive(Clone, Debug)]
 pub(crate) enum KeyCommand {
-    /// Accept one more.
+    /// Adds a key that is accepted on incoming packets.
     Add(Key),
-    /// Close packets with this one, once all say that they have it.
+    /// Encrypts outgoing packets with this key, once all live peers confirm that they have it.
     Use(KeyId),
-    /// Accept this one no longer, once nobody uses it.
+    /// Removes this key, once no live peer encrypts with it.
     Drop(KeyId),
 }
 
-/// What the handle asks of the loop.
+/// A request from a `Mesh` handle to the event loop.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Change the keys.
+    /// Changes the keyring.
     Keys(KeyCommand, oneshot::Sender<Result<(), KeyRefusal>>),
-    /// Publish a fresh view, then answer.
+    /// Publishes a fresh view, then replies.
     Refresh(oneshot::Sender<()>),
-    /// A peer is gone for good; the answer tells how many streams that were.
+    /// Declares a peer permanently gone. The reply is the number of streams that were ended.
     Forget(PeerName, oneshot::Sender<usize>),
-    /// Fail, as a loop never should.
+    /// Makes the event loop panic, for testing.
     #[cfg(feature = "sim")]
     Panic,
 }
 
-/// What the handle and the loop share.
+/// State shared between the `Mesh` handles and the event loop.
 pub(crate) struct Shared {
     pub(crate) queue: Arc<PublishQueue>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) spaces: Arc<Spaces>,
     pub(crate) view: ArcSwap<View>,
-    /// Somebody looked at this view: the next is due sooner.
+    /// Set when the current view has been read, which shortens the interval until the next one.
     pub(crate) view_read: AtomicBool,
-    /// There is another view, or the loop has ended.
+    /// Notified when a new view is published or the loop stops.
     pub(crate) view_changed: Arc<Notify>,
     pub(crate) watchers: Arc<Channel>,
-    /// Ends the loop's sleep. To be called after something was left for the loop.
+    /// Wakes the event loop. Must be called after queueing work for it.
     pub(crate) wake: Arc<Waker>,
-    /// The loop has taken commands, so that there is room, or has ended.
+    /// Notified when the loop has freed slots in the command channel, or has stopped.
     pub(crate) commands_taken: Notify,
-    /// The loop is to leave the mesh and end. No command: these wait while there is no room.
+    /// Asks the loop to leave the mesh and stop. This is a flag because a command would have to
+    /// wait while the channel is full.
     pub(crate) leave: AtomicBool,
-    /// A peer confirmed the head before the end.
+    /// Whether another peer confirmed this peer's head before the loop stopped.
     pub(crate) confirmed: AtomicBool,
-    /// The loop has ended; the view no longer changes.
+    /// Whether the loop has stopped. The view is then final.
     pub(crate) stopped: AtomicBool,
-    /// It ended without having left.
+    /// Whether the loop stopped without leaving the mesh.
     pub(crate) failed: AtomicBool,
 }
 
 impl Shared {
-    /// Stops the caches and notifies publishers, token requests and watchers. Idempotent.
+    /// Stops the caches and notifies publishers, mailbox callers and watchers. Idempotent.
     fn end(&self) {
-        // First, so that a caller who sees that the loop has ended finds the caches empty.
+        // Stop the caches first, so that a caller that observes `stopped` finds them empty.
         self.registry.stop();
         if self.stopped.swap(true, Ordering::AcqRel) {
             return;
@@ -117,15 +119,15 @@ impl Shared {
     }
 }
 
-/// Ends what the loop shares, however the loop ends.
+/// Shuts down the shared state on drop, so that callers are notified even if the loop panics.
 struct End(Arc<Shared>);
 
 impl Drop for End {
     fn drop(&mut self) {
         if !self.0.stopped.load(Ordering::Acquire) {
-            // Nothing more is applied, so nothing is proven fresh any more.
+            // No more records will be applied, so the horizon cannot prove freshness.
             self.0.registry.horizon().lose();
-            // Read after `stopped`, which is set below.
+            // Relaxed: readers check `stopped` first, which `shutdown` sets below.
             self.0.failed.store(true, Ordering::Relaxed);
             log::error!("{LOOP_FAILED}");
         }
@@ -133,7 +135,7 @@ impl Drop for End {
     }
 }
 
-/// What there is to say of a loop that panicked.
+/// The status warning and log message for an event loop that panicked.
 pub(crate) const LOOP_FAILED: &str = "the mesh's event loop has failed: this peer caches nothing \
                                       and rejects writes; restart the process";
 
@@ -151,15 +153,15 @@ impl std::fmt::Debug for Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The last handle is gone: the loop leaves in the background when it finds that nobody can
-        // give it commands any more. So the channel is closed first, and then the loop is woken.
+        // The loop leaves the mesh when it finds the command channel closed, so close the channel
+        // before waking it.
         self.commands = mpsc::channel(1).0;
         self.shared.wake.wake();
     }
 }
 
 impl Running {
-    /// Binds the sockets and starts the loop on a thread of its own.
+    /// Binds the sockets and starts the event loop on a dedicated thread.
     pub(crate) async fn start(settings: Settings, spaces: Arc<Spaces>) -> Result<Self, StartError> {
         let (started, is_started) = oneshot::channel();
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
@@ -173,13 +175,15 @@ impl Running {
         Ok(Self { shared, commands })
     }
 
-    /// Leaves a command for the loop; false when that has ended, or is in another process.
+    /// Queues a command. Returns `false` if the loop has stopped or belongs to the parent of this
+    /// forked process.
     ///
-    /// A caller has a place from when its command is queued until the loop takes it, and none while it waits
-    /// for one: a future that is held and not polled keeps nobody else from theirs.
+    /// A command occupies a slot only from when it is queued until the loop receives it. Waiting
+    /// callers reserve nothing, so a future that is never polled again cannot block other callers.
     async fn command(&self, mut command: Command) -> bool {
         while !self.is_stopped() {
-            // Before the try, and `end` notifies after it has said so: neither is missed.
+            // Register before checking and sending. `shutdown` sets `stopped` before it notifies,
+            // so neither a free slot nor a shutdown is missed.
             let taken = self.shared.commands_taken.notified();
             if self.is_stopped() {
                 break;
@@ -197,7 +201,8 @@ impl Running {
         false
     }
 
-    /// Leaves, and returns whether a peer confirmed the head. The loop keeps the time.
+    /// Leaves the mesh and returns whether a peer confirmed the head. The loop enforces the
+    /// timeout.
     pub(crate) async fn leave(&self) -> bool {
         if !self.shared.queue.is_here() {
             return false;
@@ -208,7 +213,7 @@ impl Running {
         self.shared.confirmed.load(Ordering::Acquire)
     }
 
-    /// Has the loop do something about keys; `None` when it has ended.
+    /// Changes the keyring. Returns `None` if the loop has stopped.
     pub(crate) async fn keys(&self, command: KeyCommand) -> Option<Result<(), KeyRefusal>> {
         let (answer, outcome) = oneshot::channel();
         if !self.command(Command::Keys(command, answer)).await {
@@ -217,7 +222,7 @@ impl Running {
         woken(outcome).await.ok()
     }
 
-    /// Has the loop panic, and waits for its end.
+    /// Makes the loop panic and waits for it to stop.
     #[cfg(feature = "sim")]
     pub(crate) async fn fail(&self) {
         self.command(Command::Panic).await;
@@ -228,22 +233,24 @@ impl Running {
     pub(crate) async fn refresh(&self) {
         let (answer, done) = oneshot::channel();
         if self.command(Command::Refresh(answer)).await {
-            // The loop ending in between leaves the last view, which is as fresh as it gets.
+            // If the loop stops first, its final view is the most recent one possible.
             let _ = woken(done).await;
         }
     }
 
-    /// Ends when there is another view than the one that is there now; `None` once there will be none.
+    /// Returns a future that completes when the next view is published, or `None` if the loop has
+    /// stopped.
     pub(crate) fn view_changed(&self) -> Option<OwnedNotified> {
         if self.is_stopped() {
             return None;
         }
-        // In this order: `end` notifies after it has said so.
+        // Register before checking again: `shutdown` sets `stopped` before it notifies.
         let changed = Arc::clone(&self.shared.view_changed).notified_owned();
         (!self.is_stopped()).then_some(changed)
     }
 
-    /// Forgets a peer that is gone for good; how many streams that were. None once the loop ended.
+    /// Declares `peer` permanently gone. Returns the number of streams that were ended, or zero if
+    /// the loop has stopped.
     pub(crate) async fn forget(&self, peer: PeerName) -> usize {
         let (answer, forgotten) = oneshot::channel();
         if !self.command(Command::Forget(peer, answer)).await {
@@ -252,35 +259,36 @@ impl Running {
         woken(forgotten).await.unwrap_or(0)
     }
 
-    /// Waits until the loop has ended, however it ends.
+    /// Waits until the loop has stopped, for any reason.
     pub(crate) async fn ended(&self) {
         if !self.is_stopped() {
             woken(self.commands.closed()).await;
         }
     }
 
-    /// Whether the loop has ended, or this is a fork, which has none.
+    /// Returns `true` if the loop has stopped or this is a forked child, which has no loop.
     pub(crate) fn is_stopped(&self) -> bool {
         self.shared.stopped.load(Ordering::Acquire) || !self.shared.queue.is_here()
     }
 
-    /// Whether the loop has ended without having left.
+    /// Returns `true` if the loop stopped without leaving the mesh.
     pub(crate) fn has_failed(&self) -> bool {
         self.is_stopped() && self.shared.failed.load(Ordering::Relaxed)
     }
 }
 
-/// Both clocks, as the core wants them.
+/// Reads the monotonic and wall clocks.
 fn now() -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now {
-        // The clock that readers compare with: it counts suspend, so no age told to others is short.
+        // Cache reads use the same clock. It advances during suspend, so the ages reported to other
+        // peers are never too low.
         at: Instant::from_nanos(BootTime::now().as_nanos()),
         wall: Wall::from_micros(u64::try_from(wall.as_micros()).unwrap_or(u64::MAX)),
     }
 }
 
-/// Bytes from the system's generator.
+/// Returns bytes from the operating system's random number generator.
 pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], StartError> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| StartError::Random(error.into()))?;
@@ -305,7 +313,7 @@ mod tests {
             view_read: AtomicBool::new(false),
             view_changed: Arc::default(),
             watchers: Arc::new(Channel::new(4, Box::new(|| {}))),
-            wake: Arc::new(Waker::open(false).expect("a waker")),
+            wake: Arc::new(Waker::open(false).expect("failed to open the waker")),
             commands_taken: Notify::new(),
             leave: AtomicBool::new(false),
             confirmed: AtomicBool::new(false),
@@ -322,15 +330,15 @@ mod tests {
         assert!(held.iter_mut().all(|each| each.now_or_never().is_none()));
         let mut other = running.refresh().boxed();
         assert!((&mut other).now_or_never().is_none());
-        // As the loop does.
+        // Drain the channel as the event loop does.
         while inbox.try_recv().is_ok() {}
         running.shared.commands_taken.notify_waiters();
         assert!((&mut other).now_or_never().is_none());
-        assert!(inbox.try_recv().is_ok(), "it has a place now");
-        assert!(running.leave().now_or_never().is_none(), "the loop has not ended yet");
-        assert!(running.shared.leave.load(Ordering::Acquire), "it is told");
+        assert!(inbox.try_recv().is_ok(), "the waiting command should be queued");
+        assert!(running.leave().now_or_never().is_none(), "leave should wait for the loop to stop");
+        assert!(running.shared.leave.load(Ordering::Acquire), "the leave flag should be set");
         drop(inbox);
-        assert_eq!(running.leave().now_or_never(), Some(false), "nobody confirmed anything");
+        assert_eq!(running.leave().now_or_never(), Some(false), "no peer confirmed the head");
     }
 
     #[test]
@@ -340,7 +348,7 @@ mod tests {
         let end = End(Arc::clone(&shared));
         let event_loop = std::thread::spawn(move || {
             let _end = end;
-            panic!("as a loop must never");
+            panic!("simulated event loop failure");
         });
         assert!(event_loop.join().is_err());
         assert!(shared.stopped.load(Ordering::Acquire));

@@ -20,20 +20,21 @@ use crate::file::read_text;
 use crate::log;
 use crate::text::{self, list};
 
-/// Names are looked up, and files read, this often: as long as DNS answers of headless services
-/// usually live.
+/// Interval between DNS lookups and file reads. It matches the usual TTL of a headless service's
+/// DNS records.
 pub(crate) const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Addresses in use. A few reach a whole mesh; 256 serve a name that stands for all of it.
+/// Maximum number of seed addresses. A few suffice to join; 256 allow for a name that resolves to
+/// every peer.
 pub(crate) const SEED_ADDRS_MAX: usize = 256;
-/// Seeds from the configuration and from all files together.
+/// Maximum number of seeds from the configuration and all seed files combined.
 pub(crate) const SEED_SPECS_MAX: usize = 256;
-/// A seed file: 256 lines of the longest names.
+/// Maximum size of a seed file, enough for 256 lines of the longest names.
 const FILE_BYTES_MAX: u64 = 128 * 1024;
-/// Lookups at the same time; each holds a thread of the runtime's blocking pool.
+/// Maximum number of concurrent lookups. Each occupies a thread of the runtime's blocking pool.
 const LOOKUPS_MAX: usize = 8;
-/// One lookup: beyond what resolvers take for two servers and a retry.
+/// Timeout of one lookup, longer than a resolver needs for two servers and a retry.
 const LOOKUP_WAIT: Duration = Duration::from_secs(10);
-/// The longest DNS name.
+/// Maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
 /// A parsed seed: a place to look for peers when joining a mesh.
@@ -134,7 +135,7 @@ fn check_host(host: &str) -> Result<(), &'static str> {
     if !host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
         return Err("the host contains characters other than letters, digits, '-', '.' and '_'");
     }
-    // "10.0.0.300" would be asked of DNS for ever.
+    // Otherwise a mistyped address such as "10.0.0.300" would be looked up in DNS forever.
     if host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return Err("the host is neither an IP address nor a name");
     }
@@ -151,14 +152,14 @@ impl fmt::Display for SeedSpec {
     }
 }
 
-/// What the seeds resolved to.
+/// The result of resolving the seeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seeds {
-    /// In order, without repeats, at most [`SEED_ADDRS_MAX`].
+    /// Up to [`SEED_ADDRS_MAX`] addresses, sorted and without duplicates.
     pub(crate) addrs: Vec<SocketAddr>,
     /// Host names that have never resolved, and files that have never been read.
     pub(crate) unresolved: Vec<String>,
-    /// What stands in the way now; each is also logged once when it appears.
+    /// The current problems. Each is also logged once when it first appears.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -170,10 +171,12 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Starts a task on the current tokio runtime. Plain addresses are there at once.
+    /// Spawns the resolver task on the current tokio runtime. IP addresses are available
+    /// immediately.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    ///
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub(crate) fn start(specs: Vec<SeedSpec>) -> Self {
         Self::start_every(specs, RESOLVE_INTERVAL)
@@ -210,16 +213,17 @@ impl Resolver {
         Self { seeds, task }
     }
 
-    /// The seeds as they stand, and a way to wait for the next change.
+    /// Returns a receiver for the current seeds and their changes.
     #[must_use]
     pub(crate) fn watch(&self) -> watch::Receiver<Seeds> {
         self.seeds.clone()
     }
 
-    /// Stops the task and waits for its end. A lookup under way ends by itself, unheard.
+    /// Stops the task and waits for it. An in-flight lookup runs to completion, and its result is
+    /// discarded.
     pub(crate) async fn stop(mut self) {
         self.task.abort();
-        // The error says that it was cancelled, as we asked.
+        // The error only reports the cancellation.
         let _ = (&mut self.task).await;
     }
 }
@@ -230,14 +234,14 @@ impl Drop for Resolver {
     }
 }
 
-/// What lasts from one round to the next.
+/// The resolver's state between rounds.
 #[derive(Default)]
 struct State {
     known: Known,
     warned: BTreeSet<String>,
 }
 
-/// The last good answers, used while there is no newer one.
+/// The last successful result for each name and file, used while newer attempts fail.
 #[derive(Default)]
 struct Known {
     hosts: BTreeMap<(String, u16), Vec<SocketAddr>>,
@@ -260,7 +264,7 @@ impl State {
     }
 }
 
-/// What a round has found so far.
+/// The results accumulated during one round.
 #[derive(Default)]
 struct Found {
     addrs: BTreeSet<SocketAddr>,
@@ -284,7 +288,7 @@ impl Found {
     }
 }
 
-/// One round.
+/// Reads all seed files and resolves all names once.
 async fn resolve_all(known: &mut Known, specs: &[SeedSpec]) -> Seeds {
     let mut found = Found::default();
     let mut hosts = BTreeSet::new();
@@ -313,7 +317,7 @@ async fn resolve_all(known: &mut Known, specs: &[SeedSpec]) -> Seeds {
             SeedSpec::Host { host, port } => {
                 hosts.insert((host.clone(), *port));
             }
-            SeedSpec::File(_) => {} // Left out above, and files name no files.,
+            SeedSpec::File(_) => {} // Filtered out above, and a seed file cannot name another file.
         }
     }
     known.hosts.retain(|host, _| hosts.contains(host));
@@ -322,7 +326,7 @@ async fn resolve_all(known: &mut Known, specs: &[SeedSpec]) -> Seeds {
     found.bounded()
 }
 
-/// The seeds in a file: as it is, or as it was when it could last be read.
+/// Returns the seeds in a file, or its last known seeds if it cannot be read.
 async fn lines_of(path: &Path, known: &mut Known, warnings: &mut Vec<String>) -> Vec<SeedSpec> {
     let owned = path.to_owned();
     let read = tokio::task::spawn_blocking(move || read_text(&owned, FILE_BYTES_MAX)).await;
@@ -389,7 +393,7 @@ async fn look_up(hosts: BTreeSet<(String, u16)>, known: &mut Known, found: &mut 
             return;
         };
         let Ok((host, answer)) = done else {
-            continue; // A lookup that panicked: the runtime's hook has reported it.
+            continue; // The lookup panicked, which the panic hook has already reported.
         };
         match answer {
             Ok(addrs) => {
@@ -436,7 +440,7 @@ mod tests {
 
     async fn settle(seeds: &mut watch::Receiver<Seeds>, done: impl FnMut(&Seeds) -> bool) -> Seeds {
         let waited = timeout(Duration::from_secs(20), seeds.wait_for(done)).await;
-        waited.expect("settles within the deadline").unwrap().clone()
+        waited.expect("timed out waiting for the seeds").unwrap().clone()
     }
 
     #[test]
@@ -483,12 +487,12 @@ mod tests {
         assert!(found.addrs.iter().any(|addr| addr.port() == 7946 && addr.ip().is_loopback()));
         assert!(found.warnings.is_empty(), "{found:?}");
         resolver.stop().await;
-        assert!(seeds.changed().await.is_err(), "the task has ended");
+        assert!(seeds.changed().await.is_err(), "the task should have stopped");
     }
 
     #[tokio::test]
     async fn a_name_that_does_not_resolve_warns_once_and_hurts_nobody() {
-        // A label over 63 bytes: refused by the resolver itself, without a query.
+        // The system resolver rejects a label over 63 bytes without sending a query.
         let bad = format!("{}.invalid:1", "x".repeat(64));
         let specs = vec![spec("127.0.0.9:1"), spec(&bad)];
         let resolver = Resolver::start_every(specs, Duration::from_millis(20));
@@ -498,7 +502,7 @@ mod tests {
         assert!(found.warnings[0].contains("does not resolve"), "{found:?}");
         assert_eq!(found.unresolved, [bad]);
         let again = timeout(Duration::from_millis(200), seeds.changed()).await;
-        assert!(again.is_err(), "the same result is not sent again");
+        assert!(again.is_err(), "an unchanged result should not be published again");
         resolver.stop().await;
     }
 
@@ -523,7 +527,7 @@ mod tests {
 
         fs::remove_file(&path).unwrap();
         let found = settle(&mut seeds, |seeds| seeds.warnings[0].contains("cannot be read")).await;
-        assert_eq!(found.addrs.len(), 1, "what was known stays");
+        assert_eq!(found.addrs.len(), 1, "the last known seeds should be kept");
         resolver.stop().await;
     }
 

@@ -20,10 +20,11 @@ pub struct Multicast {
     pub interfaces: Vec<String>,
 }
 
-/// Everything a loop needs to know, checked.
+/// The validated configuration of an event loop.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// The node's own, but for what only the start finds out: see `EventLoop::open`.
+    /// The node's configuration. `EventLoop::open` fills in the values that are known only at
+    /// startup, such as the address and generation.
     pub(crate) node: NodeConfig,
     pub(crate) bind: SocketAddr,
     pub(crate) advertise: Option<SocketAddr>,

@@ -9,12 +9,12 @@ use weft_proto::node::Destination;
 use crate::net::{Counters, MulticastPort, RecvArena, SEND_PATIENCE, SendReport, UdpPort, Waker};
 use crate::view::{Metrics, Traffic};
 
-/// Bytes in one run: below what segmentation offload takes in one call.
+/// Maximum bytes in a [`SendBatch`], below the limit of one segmentation offload (GSO) call.
 const RUN_BYTES_MAX: usize = 60_000;
-/// Packets in one run: the kernel's limit for segmentation offload.
+/// Maximum packets in a [`SendBatch`], which is the kernel's limit for segmentation offload.
 const RUN_PACKETS_MAX: usize = 64;
 
-/// Packets of one size for one destination, sent by one call. The last may be shorter.
+/// Packets of equal size for one destination, sent in one system call. The last may be shorter.
 #[derive(Debug, Default)]
 struct Run {
     to: Option<Destination>,
@@ -49,19 +49,19 @@ impl Run {
     }
 }
 
-/// Both ports, with what is received and what is about to be sent.
+/// The unicast and multicast sockets, with their receive buffers and the pending send batch.
 #[derive(Debug)]
 pub(super) struct Sockets {
     pub(super) port: UdpPort,
     pub(super) multicast: Option<MulticastPort>,
     arena: RecvArena,
     multicast_arena: RecvArena,
-    /// Whether there may be something to receive, on the port and in the group.
+    /// Whether each socket may be readable, indexed by [`Via`].
     ready: [bool; 2],
     run: Run,
-    /// Packets the system did not take in time; the mesh repairs what was in them.
+    /// Packets dropped because the send buffer stayed full. Repair recovers their records.
     unsent: u64,
-    /// Where packets of which size were too large for the interface.
+    /// The destination and size of each packet that exceeded the interface's MTU.
     too_large: Vec<(SocketAddr, usize)>,
 }
 
@@ -79,8 +79,8 @@ impl Sockets {
         }
     }
 
-    /// Sleeps until something can be received, the waker is called, or the time is up; not at all
-    /// while something was left by the last receive.
+    /// Blocks until a socket is readable, `waker` is woken or `timeout` expires. Does not block if
+    /// the last receive left datagrams unread.
     pub(super) fn sleep(&mut self, waker: &Waker, timeout: Option<Duration>) {
         let timeout = if self.ready == [false; 2] { timeout } else { Some(Duration::ZERO) };
         let seen = waker.sleep(&self.port, self.multicast.as_ref(), timeout);
@@ -89,7 +89,7 @@ impl Sockets {
         }
     }
 
-    /// Takes what has arrived on a port; zero when there is nothing.
+    /// Reads datagrams from one socket without blocking, and returns their number.
     pub(super) fn receive(&mut self, via: Via) -> usize {
         let ready = &mut self.ready[via as usize];
         if !*ready {
@@ -100,12 +100,12 @@ impl Sockets {
             (Via::Multicast, Some(port)) => port.try_recv(&mut self.multicast_arena),
             (Via::Multicast, None) => return 0,
         };
-        // Errors are counted by the port; there is nothing else to do about them.
+        // The port counts errors, and they need no other handling.
         *ready = got.as_ref().is_ok_and(|intake| !intake.is_drained);
         got.map_or(0, |intake| intake.datagrams)
     }
 
-    /// What the last receive brought.
+    /// Returns the datagrams read by the last call to `receive`.
     pub(super) fn received(&self, via: Via) -> impl Iterator<Item = (SocketAddr, &[u8])> {
         let arena = match via {
             Via::Unicast => &self.arena,
@@ -114,7 +114,7 @@ impl Sockets {
         arena.iter().map(|datagram| (datagram.from, datagram.bytes))
     }
 
-    /// Adds a packet to the run; sends the run first if it is of another kind.
+    /// Adds a packet to the pending batch, after flushing the batch if the packet does not fit.
     pub(super) fn send(&mut self, to: Destination, packet: &[u8]) {
         if self.run.takes(&to, packet.len()) {
             self.run.add(packet);
@@ -124,7 +124,7 @@ impl Sockets {
         self.run.start(to, packet);
     }
 
-    /// Sends the run.
+    /// Sends the pending batch.
     pub(super) fn flush(&mut self) {
         let Some(to) = self.run.to.take() else { return };
         let (bytes, size) = (&self.run.bytes[..], self.run.size);
@@ -140,7 +140,7 @@ impl Sockets {
         self.too_large.extend(report.too_large.into_iter().map(|to| (to, size)));
     }
 
-    /// Where packets of which size were too large for the interface, since this was last asked.
+    /// Takes the destination and size of each packet that exceeded the MTU since the last call.
     pub(super) fn take_too_large(&mut self) -> Vec<(SocketAddr, usize)> {
         std::mem::take(&mut self.too_large)
     }

@@ -25,7 +25,7 @@ use crate::replicated::Spaces;
 use crate::view::View;
 use crate::watch::Channel;
 
-/// The loop's thread.
+/// Entry point of the event loop thread.
 pub(super) fn thread_main(
     settings: Settings,
     spaces: Arc<Spaces>,
@@ -39,23 +39,24 @@ pub(super) fn thread_main(
     let (event_loop, stop) = match opened {
         Ok(opened) => opened,
         Err(error) => {
-            // Nobody listening means the caller gave up waiting; there is nobody to tell.
+            // Sending fails only if the caller has stopped waiting.
             let _ = started.send(Err(error));
             return;
         }
     };
     let shared = event_loop.shared();
     if started.send(Ok(Arc::clone(&shared))).is_ok() {
-        // Without its thread there is nothing to stop.
+        // If the task thread has already exited, there is nothing left to stop.
         let _ = stop.send(event_loop.run());
     } else {
-        // The caller has given up: no failure.
+        // The caller cancelled the start. Shut down explicitly, so that no failure is reported.
         shared.end();
     }
 }
 
-/// A thread for what is slow and seldom, the directory and looking up seeds, with a runtime for
-/// them. It ends when it was sent both, and has stopped them, or when the sender is dropped.
+/// Starts the thread and runtime for slow, infrequent work: metadata gossip and seed resolution.
+///
+/// The thread exits after it has received and stopped both tasks, or when the sender is dropped.
 fn start_tasks() -> Result<(Handle, oneshot::Sender<(Directory, Resolver)>), StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.map_err(StartError::Thread)?;
@@ -68,13 +69,13 @@ fn start_tasks() -> Result<(Handle, oneshot::Sender<(Directory, Resolver)>), Sta
         }
     };
     let thread = std::thread::Builder::new().name("weft-tasks".to_owned());
-    // The directory's library has lines of its own, and no way round the subscriber. What matters of them
-    // is in our warning and in the metrics.
+    // chitchat calls the `tracing` subscriber directly, so its events are suppressed. The important
+    // ones are covered by Weft's own warning and metrics.
     thread.spawn(move || log::unheard(|| runtime.block_on(serve))).map_err(StartError::Thread)?;
     Ok((handle, stop))
 }
 
-/// What a socket that is bound there can send to.
+/// Returns the address families that a socket bound to `bind` can send to.
 const fn reach(bind: SocketAddr) -> Reach {
     match bind {
         bind if net::is_dual_stack(bind) => Reach::All,
@@ -83,10 +84,10 @@ const fn reach(bind: SocketAddr) -> Reach {
     }
 }
 
-/// The cipher that this processor is good at; peers open either.
+/// Selects the faster cipher for this CPU. Every peer can decrypt both.
 fn suite() -> Suite {
     #[cfg(target_arch = "x86_64")]
-    // What the crates `aes` and `polyval` ask for before they use the instructions.
+    // The features that the `aes` and `polyval` crates require for hardware acceleration.
     let has_aes = is_x86_feature_detected!("aes")
         && is_x86_feature_detected!("pclmulqdq")
         && is_x86_feature_detected!("avx");
@@ -98,7 +99,7 @@ fn suite() -> Suite {
     if has_aes { Suite::Aes256Gcm } else { Suite::ChaCha20Poly1305 }
 }
 
-/// The interfaces to multicast on, if not on all.
+/// Returns the interfaces to use for multicast, or an empty list to use all of them.
 fn multicast_names(settings: &Settings) -> Vec<String> {
     let named = settings.multicast.as_ref().map(|multicast| multicast.interfaces.clone());
     match named.unwrap_or_default() {
@@ -110,8 +111,10 @@ fn multicast_names(settings: &Settings) -> Vec<String> {
     }
 }
 
-/// Joins the multicast group if one was named. What the operator got wrong is an error; what the
-/// system refuses is a warning, and seeds must do.
+/// Joins the multicast group, if one is configured.
+///
+/// A configuration mistake is an error. An operating system failure is only a warning, and
+/// discovery then relies on seeds.
 fn join_multicast(
     settings: &Settings,
     names: &[String],

@@ -18,10 +18,11 @@ use crate::view::{
     Status, StreamState, StreamStatus, View,
 };
 
-/// Streams listed in a view, by size of their head; a mesh of many restarts has more.
+/// Maximum number of streams in a view. A mesh with many restarts has more; live streams and those
+/// with the highest heads are kept.
 const STREAMS_LISTED_MAX: usize = 1_024;
 
-/// A peer of the same name is reported each minute; when that ends, so does the warning.
+/// How long a name conflict warning lasts. An ongoing conflict is reported again every minute.
 const NAMESAKE_SHOWN: Duration = Duration::from_secs(150);
 
 impl EventLoop {
@@ -37,7 +38,8 @@ impl EventLoop {
         View { made_at, status, metrics, members, horizon: self.horizon_status() }
     }
 
-    /// The name of a peer, earlier lives of this one included; its number where none is known.
+    /// Returns the name of `peer`, which may be an earlier generation of this peer, or its ID if
+    /// the name is unknown.
     pub(super) fn name_of(&self, peer: PeerId) -> String {
         let own = &self.peer.node.config().name;
         let name = if peer == own.id() { Some(own) } else { self.peer.node.name_of(peer) };
@@ -46,7 +48,7 @@ impl EventLoop {
 
     fn member(&self, identity: &Identity, state: State) -> Member {
         let is_self = identity.name == self.peer.node.config().name;
-        // The directory knows this peer by the name that it was started with.
+        // The directory lists this peer under the name that it was started with.
         let known_as = if is_self { &self.settings.node.name } else { &identity.name };
         Member {
             name: identity.name.to_string(),
@@ -87,7 +89,7 @@ impl EventLoop {
             boot: config.boot.0,
             region: config.region.to_string(),
             zone: config.zone.to_string(),
-            // Where it listens decides; what others are told may be a forwarder's address.
+            // Check the bound address: the advertised one may belong to a forwarder.
             insecure: !self.io.sockets.port.local_addr().ip().is_loopback()
                 && self.peer.node.keys().is_none(),
             encryption: self.peer.node.suite(),
@@ -123,12 +125,12 @@ impl EventLoop {
             },
             unheard,
             warnings,
-            // Whether it runs is told by whoever asks.
+            // `Mesh::status` sets `running`.
             ..Status::default()
         }
     }
 
-    /// The streams, those of live members first.
+    /// Returns the status of each stream, those of live members first.
     fn streams(&self, live: &BTreeMap<&str, u64>) -> Vec<StreamStatus> {
         let mut streams: Vec<StreamStatus> = self
             .peer
@@ -174,7 +176,7 @@ impl EventLoop {
         streams
     }
 
-    /// What an operator should look at.
+    /// Returns the warnings that need an operator's attention.
     fn all_warnings(&self, now: Now, members: &[Member]) -> Vec<String> {
         let mut warnings = self.warnings.clone();
         warnings.extend(self.lost_name(members));
@@ -201,7 +203,8 @@ impl EventLoop {
         warnings
     }
 
-    /// This peer goes on under another name than it was given, and who has that one is still there.
+    /// Returns a warning if this peer was renamed after a name conflict and the peer that kept the
+    /// name is still live.
     fn lost_name(&self, members: &[Member]) -> Option<String> {
         let (given, own) = (self.settings.node.name.as_str(), &self.peer.node.config().name);
         let has_it = |member: &&Member| member.name == given && member.state.is_live();
@@ -231,7 +234,7 @@ impl EventLoop {
         }
     }
 
-    /// How it stands; the age is measured by whoever asks.
+    /// Returns the state of the horizon. `Mesh::horizon` measures its age on each call.
     fn horizon_status(&self) -> HorizonStatus {
         let view = self.peer.node.horizon_view();
         HorizonStatus {

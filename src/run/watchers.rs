@@ -17,17 +17,18 @@ use crate::net::monotonic_nanos;
 use crate::view::Metrics;
 use crate::watch::{Channel, FlushCause, FlushedNamespace, Flushes, Unpacker, WatchBatch, read};
 
-/// Questions answered in one turn: a millisecond or two at most. The others wait for the next one.
+/// Maximum repair log requests served per iteration, which takes at most about two milliseconds.
+/// The rest wait for the next iteration.
 const ANSWERS_PER_TURN: usize = 4;
 
-/// Those who watch, and what it takes to tell them.
+/// The event loop's side of the watch channel.
 pub(super) struct Watchers {
     channel: Arc<Channel>,
     unpacker: Unpacker,
     flushes: Flushes,
-    /// Pages read from the log.
+    /// Pages read from the repair log.
     pages: u64,
-    /// Records that were asked for, and that the log did not have.
+    /// Requested records that the repair log did not have.
     missing: u64,
 }
 
@@ -39,7 +40,7 @@ impl Watchers {
         Self { channel, unpacker, flushes, pages: 0, missing: 0 }
     }
 
-    /// Caches were flushed, or a part of a flush was done: it is told at its end.
+    /// Reports a cache flush. A flush in several parts is reported once, at its last part.
     pub(super) fn flushed(&mut self, node: &Node, flush: &Flush) {
         if !flush.ends {
             return;
@@ -75,7 +76,7 @@ impl Watchers {
         self.channel.tell(WatchBatch::Flushed(flushed));
     }
 
-    /// Records of others were applied together.
+    /// Reports batches from other peers that were applied together.
     pub(super) fn applied(&mut self, node: &Node, arrivals: &[Arrival]) {
         if self.channel.watchers() == 0 {
             return;
@@ -88,22 +89,24 @@ impl Watchers {
         }
     }
 
-    /// Own records were numbered.
+    /// Reports a batch that this peer has published.
     pub(super) fn issued(&mut self, node: &Node, arrival: &Arrival) {
         if self.channel.watchers() > 0 {
-            // Their stream has no holes, and the rest of it follows.
+            // The local stream has no gaps, and its later batches follow in order.
             self.tell(node, arrival, false);
         }
     }
 
     fn tell(&mut self, node: &Node, arrival: &Arrival, is_last: bool) {
-        // Read here and not at the start of the turn, which may be milliseconds ago.
+        // Read the clock here, because the iteration may have started milliseconds ago.
         let batch = self.unpacker.unpack(node, arrival, monotonic_nanos(), is_last);
         self.channel.tell(WatchBatch::Applied(Arc::new(batch)));
     }
 
-    /// Answers those who lack something. To be called when everything that the node has applied was told.
-    /// True when more of them wait.
+    /// Serves watchers' requests for missed records. Returns `true` if more requests may be
+    /// waiting.
+    ///
+    /// Must be called only after every batch that the node has applied has been broadcast.
     pub(super) fn answer(&mut self, node: &Node, now: Now) -> bool {
         let asked = self.channel.take(ANSWERS_PER_TURN);
         let count = asked.len();
@@ -124,7 +127,7 @@ impl Watchers {
     }
 }
 
-/// What a flush drops, for programs.
+/// Returns the namespaces that a flush affects, or `None` if it affects all of them.
 fn namespaces(touched: &Touched) -> Option<Vec<FlushedNamespace>> {
     let within = touched.within().map(|(name, shards)| FlushedNamespace {
         name: name.to_string(),
@@ -133,7 +136,7 @@ fn namespaces(touched: &Touched) -> Option<Vec<FlushedNamespace>> {
     touched.everywhere().is_empty().then(|| within.collect())
 }
 
-/// The same, for people.
+/// Describes the extent of a flush for log messages and flush reasons.
 fn describe(touched: &Touched) -> String {
     if touched.is_nothing() {
         return "nothing".to_owned();
@@ -165,7 +168,7 @@ mod tests {
         some.insert(7);
         touched.add_by_name("orders", &some);
         touched.add_by_name("users", &ShardSet::ALL);
-        let said = namespaces(&touched).expect("not all of them");
+        let said = namespaces(&touched).expect("only some namespaces should be flushed");
         let said: Vec<_> = said.iter().map(|one| (&*one.name, one.is_whole)).collect();
         assert_eq!(said, [("orders", false), ("users", true)]);
         assert_eq!(describe(&touched), "1/256 of orders, users");

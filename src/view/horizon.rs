@@ -48,7 +48,8 @@ pub struct HorizonStatus {
     pub age: Option<Duration>,
     /// How the horizon treats peers that are down.
     pub policy: HorizonPolicy,
-    /// Whether the horizon excludes unreachable peers. If so, the bound does not cover their writes.
+    /// Whether the horizon excludes unreachable peers. If so, the bound does not cover their
+    /// writes.
     pub among_reachable: bool,
     /// The name of the peer whose stream delays the horizon most, or `None` if no other peer does.
     pub held_back_by: Option<String>,

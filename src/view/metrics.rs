@@ -52,7 +52,7 @@ pub struct Traffic {
     pub sent: u64,
 }
 
-/// Counts that a label tells apart: its values, and how often each.
+/// Counters distinguished by one label, as `(label value, count)` pairs.
 type Labelled = Vec<(&'static str, u64)>;
 
 /// Defines [`Metrics`] from a table with one row per metric:
@@ -391,7 +391,7 @@ impl Metrics {
     }
 }
 
-/// What a field shows to exporters; `label` is for those with several samples.
+/// Converts a field to samples. `label` is used only by types that have several samples.
 trait Samples {
     fn samples(&self, label: &'static str) -> Vec<Sample>;
 }
@@ -440,7 +440,7 @@ impl Samples for Traffic {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "exporters speak floating point; exact to 2^53")]
+#[expect(clippy::cast_precision_loss, reason = "exporters use floats; exact up to 2^53")]
 const fn to_f64(value: u64) -> f64 {
     value as f64
 }

@@ -9,10 +9,10 @@ use weft_proto::wire::seal::Suite;
 use super::horizon::HorizonStatus;
 use super::metrics::Metrics;
 
-/// Everything the loop publishes at one moment.
+/// A consistent snapshot of the peer's state, published by the event loop.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct View {
-    /// When it was made, as [`monotonic_nanos`](crate::monotonic_nanos) tells.
+    /// When the snapshot was built, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
     pub(crate) made_at: u64,
     pub(crate) members: Vec<Member>,
     pub(crate) status: Status,
@@ -152,7 +152,8 @@ pub struct Flushes {
     pub gone_namespaces: u64,
     /// Flushes of all caches, because the affected namespaces were unknown.
     pub gone: u64,
-    /// Flushes because this peer, or a peer that it reconnected to, was out of contact for 12 hours.
+    /// Flushes because this peer, or a peer that it reconnected to, was out of contact for 12
+    /// hours.
     pub away: u64,
 }
 
@@ -280,7 +281,7 @@ impl Default for Status {
     }
 }
 
-/// What is serialised as people write it.
+/// Serializers that write values in their text form.
 #[cfg(feature = "serde")]
 mod as_text {
     use serde::{Serialize as _, Serializer};
