@@ -1,11 +1,4 @@
-//! Timeouts, retries and circuit breakers around store calls.
-//!
-//! After [`FAILURES_MAX`] consecutive transient failures a breaker opens, and calls fail
-//! immediately for [`RETRY_AFTER`]. Then one call probes the store while the others still fail.
-//! Callers do not wait for a store that is down, and a recovering store is not flooded.
-//!
-//! Each [`Operation`] has its own breaker, because a read-only store still serves reads, and a full
-//! one also accepts deletes.
+//! Store client: timeouts, retries and circuit breakers around each store call.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::memory::MemoryStore;
 use crate::store::{Change, Store, StoreError, Stored};
 
-/// How long a case waits for what has to happen.
+/// How long a case retries an operation or waits for a value to expire.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A failed test case.
@@ -65,7 +65,8 @@ pub fn count() -> usize {
 
 type Check<S> = fn(Arc<S>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// One function for each case, and the list of them.
+/// Defines `cases`, which returns the name and test function of each case. The names are public,
+/// through [`Failure::case`].
 macro_rules! cases {
     ($($name:ident($store:ident) $body:block)+) => {
         fn cases<S: Store>() -> Vec<(&'static str, Check<S>)> {
@@ -91,7 +92,8 @@ fn delete(key: impl AsRef<[u8]>) -> Change {
     Change { key: key.as_ref().to_vec(), value: None }
 }
 
-/// Whether a store can't do that now, and is to be asked again. Where two wait for each other, it may end one.
+/// Returns `true` after a transient error before the timeout, and panics after any other error. A
+/// store may abort one of two deadlocked transactions, so transient errors are expected.
 fn is_busy(done: Result<(), StoreError>, began: Instant) -> bool {
     let is_busy = began.elapsed() < PATIENCE && done.as_ref().is_err_and(StoreError::is_transient);
     if !is_busy {
@@ -132,7 +134,7 @@ async fn is_gone<S: Store>(store: &S, key: &str) {
     }
 }
 
-/// All keys that begin with `prefix`, and how often a page was asked for.
+/// Returns all keys that start with `prefix`, sorted, and the number of pages requested.
 async fn scan<S: Store>(
     store: &S,
     prefix: impl AsRef<[u8]>,
@@ -147,7 +149,7 @@ async fn scan<S: Store>(
         assert!(pages < 10_000, "the scan did not terminate");
         if from.is_none() {
             keys.sort_unstable();
-            // A key may come twice.
+            // A scan may return a key twice.
             keys.dedup();
             return (keys, pages);
         }
@@ -320,7 +322,7 @@ cases! {
     }
     a_write_is_done_whole_or_not_at_all(store) {
         write(&*store, [put("a", "1")]).await;
-        // Few stores take such a key.
+        // Most stores reject a key of this length.
         let changes = [put("a", "2"), put("k".repeat(70_000), "2"), put("b", "2")];
         let written = match store.write(&changes).await {
             Ok(()) => Some(b"2".to_vec()),
@@ -349,7 +351,7 @@ cases! {
         let began = Instant::now();
         write(&*store, [put_for("a", "1", 300)]).await;
         is_gone(&*store, "a").await;
-        // Some round to milliseconds.
+        // Some stores round to milliseconds.
         assert!(began.elapsed() >= Duration::from_millis(295), "{:?}", began.elapsed());
     }
     the_shortest_time_is_over_soon(store) {
@@ -409,7 +411,7 @@ cases! {
     a_scan_comes_in_pages(store) {
         write(&*store, numbered(1_000)).await;
         let page = store.scan(b"", None, 10).await.expect("scan failed");
-        // Some stores take the limit for a hint.
+        // Some stores treat the limit as a hint.
         assert!(page.entries.len() < 100 && page.next.is_some(), "{}", page.entries.len());
     }
     a_scan_goes_on_by_single_keys(store) {
@@ -534,7 +536,7 @@ cases! {
         for writer in 0..6 {
             let store = Arc::clone(&store);
             writers.spawn(async move {
-                // Each in another order.
+                // Each writer uses a different key order.
                 let mut changes: Vec<Change> =
                     (0..20).map(|i| put(format!("key {i}"), format!("{writer}"))).collect();
                 changes.rotate_left(writer * 3);

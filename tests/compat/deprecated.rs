@@ -27,7 +27,7 @@ fn deprecated_calls_reach_other_peers_unless_local() {
     ];
     let mut sim = Sim::new(1);
     let peers = [sim.start("a"), sim.start("b")];
-    sim.run_until("the peers have met", 10 * SECOND, Sim::agree);
+    sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     let caches = peers.map(|at| sim.cache::<u8>(at, "users"));
     for (number, (call, expected)) in cases.into_iter().enumerate() {
         for users in &caches {

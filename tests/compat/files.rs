@@ -41,13 +41,13 @@ impl Release {
     }
 }
 
-/// Asserts that `values` holds exactly `expected`.
+/// Asserts that `values` contains exactly `expected`.
 fn assert_holds<V>(values: &Replicated<V>, expected: &[(&[u8], V)])
 where
     V: Clone + Send + Sync + PartialEq + std::fmt::Debug + 'static,
 {
     for (key, value) in expected {
-        assert_eq!(values.get(key).expect("it decodes").as_ref(), Some(value), "{key:?}");
+        assert_eq!(values.get(key).expect("the value decodes").as_ref(), Some(value), "{key:?}");
     }
     assert_eq!(values.scan("").count(), expected.len());
 }

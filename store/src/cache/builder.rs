@@ -64,9 +64,9 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// ones, which are invalidated when the write arrives.
     ///
     /// The queue is in memory and is lost if the process exits. Beyond `changes` keys or 64 MiB,
-    /// the oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`. So is
-    /// a queued write that the store rejects with a permanent error. Keys are queued separately, so
-    /// a queued [`put_many`](StoredCache::put_many) is not atomic.
+    /// the oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`. So
+    /// is a queued write that the store rejects with a permanent error. Keys are queued separately,
+    /// so a queued [`put_many`](StoredCache::put_many) is not atomic.
     #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
         self.owed = changes;

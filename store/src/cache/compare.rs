@@ -1,7 +1,7 @@
 //! Consistency check: finds cached values whose rows changed without an invalidation.
 //!
-//! A write in flight also causes a brief difference, so a difference counts only if it persists
-//! for [`SETTLE`].
+//! A write in flight also causes a brief difference, so a difference counts only if it persists for
+//! [`GRACE_PERIOD`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,17 +15,17 @@ use weft::Figure;
 use super::{SaveError, StoredCache};
 use crate::store::PAGE_BYTES_MAX;
 
-/// How long a write may take from the store to all caches.
+/// The time allowed for a write to propagate from the store to all caches.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// Keys that are compared in one store call. Value sizes are unknown until they are read, so pages
-/// start with one key and grow only while the values are small.
+/// The maximum number of keys compared in one store call. Value sizes are unknown until they are
+/// read, so pages start with one key and grow only while the values are small.
 const PAGE: usize = 100;
 
-/// Pages with differences that wait to be looked at again.
+/// The maximum number of pages whose differences await a second check.
 const SUSPECTS_MAX: usize = 1_000;
 
-/// A key that differs, perhaps only for a moment.
+/// A key whose difference has not been confirmed yet.
 type Suspect = (Vec<u8>, Difference);
 
 /// The way a cached entry differs from the store.
@@ -50,7 +50,7 @@ pub struct Compared {
     pub differences: usize,
 }
 
-/// Differences that were ever found, by their kind.
+/// Cumulative counts of confirmed differences, by kind.
 #[derive(Debug, Default)]
 pub(super) struct Differences([AtomicU64; 3]);
 
@@ -179,7 +179,7 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
     /// invalidation cannot be published. Keys invalidated so far stay invalidated.
     pub async fn run(mut self) -> Result<Compared, SaveError> {
         let (mut compared, mut entries) = (Compared::default(), self.cache.scan(&self.prefix));
-        // Since when, and what it was.
+        // Unconfirmed differences, with the time at which each page was checked.
         let mut suspects: VecDeque<(Instant, Vec<Suspect>)> = VecDeque::new();
         let (mut next, mut page_len) = (Instant::now(), 1);
         loop {
@@ -191,7 +191,7 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
                     break;
                 }
                 sleep_until(*since + SETTLE).await;
-                let (_, before) = suspects.pop_front().expect("invariant: it is the first");
+                let (_, before) = suspects.pop_front().expect("invariant: the queue is not empty");
                 sleep_until(next).await;
                 next = self.after(before.len());
                 compared.differences += self.judge(&before).await?;
@@ -210,13 +210,14 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
         }
     }
 
-    /// When the store may be asked again after so many values.
+    /// Returns the earliest time of the next store call after reading `count` values.
     fn after(&self, count: usize) -> Instant {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         Instant::now() + Duration::from_secs(count) / self.per_second
     }
 
-    /// Does what is to be done about those that differ still, and returns how many these are.
+    /// Checks `suspects` again, reports and optionally invalidates those that still differ, and
+    /// returns their number.
     async fn judge(&mut self, before: &[Suspect]) -> Result<usize, SaveError> {
         let keys = before.iter().map(|(key, _)| key.clone()).collect();
         let mut differences = 0;

@@ -16,7 +16,8 @@ use super::order::Claim;
 use crate::client::{Calls, RETRY_AFTER, Write};
 use crate::store::Change;
 
-/// Keys that await invalidation. Beyond this, the whole namespace is invalidated instead.
+/// The maximum number of keys that await invalidation. Beyond this, the whole namespace is
+/// invalidated instead.
 const KEYS_MAX: usize = 65_536;
 
 /// Tracks the writes in flight and the keys that they have left in doubt.
@@ -55,7 +56,7 @@ impl KeySet {
     }
 
     pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(&self, cache: &Cache<V>) {
-        // This fails only after the mesh was left, when no peer can be told anyway.
+        // This fails only after leaving the mesh, when no invalidation can be published anyway.
         if self.has_overflowed {
             let _ = cache.invalidate_all().await;
         } else if !self.keys.is_empty() {

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use crate::store::{Change, StoreError};
 
-/// The order of each scope that is in use.
+/// The write order of each scope that is in use.
 static ORDERS: Mutex<BTreeMap<Scope, Weak<Order>>> = Mutex::new(BTreeMap::new());
 
-/// Evidence that two caches write to the same data.
+/// Identifies the data that a cache writes to. Caches with a common scope share one [`Order`].
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     /// The result of [`Store::write_scope`](crate::Store::write_scope).
@@ -39,7 +39,7 @@ struct State {
 #[derive(Default)]
 struct Waiters {
     tickets: BTreeMap<u64, Arc<Notify>>,
-    /// Successful writes, which tell a busy key from a stalled one.
+    /// The number of successful writes, which distinguishes a busy key from a stalled one.
     stored: u64,
 }
 

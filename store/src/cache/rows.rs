@@ -11,10 +11,10 @@ use super::write_behind::Owed;
 use crate::client::Calls;
 use crate::store::{StoreError, Stored};
 
-/// What a value is to be found by besides its key.
+/// Computes the invalidation tags of a value.
 pub(super) type TagsOf<V> = Box<dyn Fn(&V) -> Vec<String> + Send + Sync>;
 
-/// How the values of one cache stand in the store.
+/// A typed view of the store, which encodes, decodes and tags the values of one cache.
 pub(super) struct Rows<V> {
     calls: Arc<Calls>,
     codec: Box<dyn Codec<V>>,
@@ -32,7 +32,7 @@ impl<V: 'static> Rows<V> {
         &self.calls
     }
 
-    /// Values that were there and could not be read.
+    /// Returns the number of stored values that could not be decoded.
     pub(super) fn unreadable(&self) -> u64 {
         self.unreadable.load(Relaxed)
     }
@@ -46,7 +46,8 @@ impl<V: 'static> Rows<V> {
         Ok(Stored { bytes, codec, ttl })
     }
 
-    /// The value, unless it was written otherwise than this codec does.
+    /// Decodes a row. Returns `None`, and counts the row as unreadable, if it has another codec's
+    /// name or is malformed.
     pub(super) fn read(&self, stored: &Stored) -> Option<V> {
         let is_ours = stored.codec == self.codec.name();
         let value = is_ours.then(|| self.codec.decode(&stored.bytes).ok()).flatten();
@@ -54,7 +55,7 @@ impl<V: 'static> Rows<V> {
         value
     }
 
-    /// How a value is kept that was read from the store.
+    /// Returns the cache options for a value that was read from the store.
     pub(super) fn options(&self, value: &V, ttl: Option<Duration>) -> EntryOptions {
         let options = self.tags(value).fold(EntryOptions::new(), EntryOptions::tag);
         match ttl {
@@ -64,7 +65,7 @@ impl<V: 'static> Rows<V> {
     }
 }
 
-/// Loads what the cache lacks.
+/// Loads cache misses from the write-behind queue, or else from the store.
 pub(super) struct FromStore<V> {
     pub(super) rows: Arc<Rows<V>>,
     pub(super) owed: Arc<Owed>,
@@ -78,7 +79,7 @@ impl<V: Send + Sync + 'static> FromStore<V> {
                 let options = self.rows.options(&value, stored.ttl);
                 Answer::with_options(Some(value), options)
             }
-            // Whoever can read it may write it again.
+            // Do not cache the miss, because a process that can decode the row may rewrite it.
             None => Answer::not_stored(None),
         }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::StoredCache;
 use crate::store::StoreError;
 
-/// Keys that are read in one call.
+/// The maximum number of keys requested in one store call.
 const PAGE: usize = 1_000;
 
 /// The progress or result of a warm-up.

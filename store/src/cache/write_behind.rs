@@ -22,7 +22,7 @@ use crate::store::{Change, StoreError, Stored};
 /// Total bytes of queued keys and values.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Changes and bytes that are replayed in one store call.
+/// The maximum number of changes and of bytes that are replayed in one store call.
 const BATCH: usize = 100;
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -141,7 +141,7 @@ impl State {
     }
 }
 
-/// The queue stores each key twice.
+/// Returns the bytes that an entry counts towards the limit. The queue stores each key twice.
 fn size(key: &[u8], value: Option<&Stored>) -> usize {
     2 * key.len() + value.map_or(0, |value| value.bytes.len())
 }
@@ -180,7 +180,7 @@ impl Owed {
         changes.iter().any(|change| state.entries.contains_key(&change.key))
     }
 
-    /// Queues a write that began at `began`, and evicts the oldest writes beyond the limits.
+    /// Queues a write that began at `start`, and evicts the oldest writes beyond the limits.
     fn push(&self, changes: &[Change], claims: Vec<Arc<Claim>>, began: Instant) {
         self.state.send_modify(|state| {
             for (Change { key, value }, claim) in changes.iter().cloned().zip(claims) {

@@ -24,8 +24,9 @@ fn sweep(engine: &Engine, cursor: &mut SweepCursor) -> usize {
 /// Returns the number of rows and of index entries, without the version.
 fn counts(folder: &Path) -> [usize; 2] {
     let database = Database::builder(folder).open().expect("a closed database");
-    let keyspace =
-        |name| database.keyspace(name, KeyspaceCreateOptions::default).expect("it exists");
+    let keyspace = |name| {
+        database.keyspace(name, KeyspaceCreateOptions::default).expect("the keyspace exists")
+    };
     let [rows, index] = ["values", "expiry"].map(|name| keyspace(name).len().expect("a length"));
     [rows, index - 1]
 }
@@ -34,8 +35,10 @@ fn counts(folder: &Path) -> [usize; 2] {
 fn sweep_examines_only_expired_rows() {
     let folder = tempfile::tempdir().expect("a directory");
     let (engine, mut cursor) =
-        (Engine::open(folder.path()).expect("it is empty"), SweepCursor::default());
-    let write = |changes: &[Change], cursor: &mut _| engine.write(changes, cursor).expect("space");
+        (Engine::open(folder.path()).expect("an empty directory"), SweepCursor::default());
+    let write = |changes: &[Change], cursor: &mut _| {
+        engine.write(changes, cursor).expect("the write succeeds")
+    };
     let rows = (0..4_500).map(|n| put(format!("{n}"), [EXPIRED, LIVE, None][n % 3]));
     write(&rows.collect::<Vec<_>>(), &mut cursor);
     let delete = Change { key: "6".into(), value: None };
@@ -57,7 +60,7 @@ fn sweep_indexes_an_unversioned_store_once() {
         for (key, expires_at) in rows {
             values
                 .insert(key, [&expires_at.to_le_bytes()[..], b"\x03raw1"].concat())
-                .expect("space");
+                .expect("the write succeeds");
         }
     };
     let open_and_sweep =
@@ -70,7 +73,7 @@ fn sweep_indexes_an_unversioned_store_once() {
 
     // After a downgrade, the older version overwrites a row without updating its index entry.
     let engine = Engine::open(folder.path()).expect("a store");
-    engine.write(&[put("new", EXPIRED)], &mut SweepCursor::default()).expect("space");
+    engine.write(&[put("new", EXPIRED)], &mut SweepCursor::default()).expect("the write succeeds");
     drop(engine);
     write_unindexed(&[("new".into(), u64::MAX)]);
     assert_eq!(open_and_sweep(), 1);

@@ -118,7 +118,7 @@ impl Listener for (Database, broadcast::Receiver<Notification>) {
 async fn start() -> (Database, Cache<u32>) {
     let state = State { server: broadcast::Sender::new(64), is_down: false, hangs: None };
     let database = Database(Arc::new(Mutex::new(state)));
-    let mesh = Mesh::standalone("shop").start().await.expect("it needs no socket");
+    let mesh = Mesh::standalone("shop").start().await.expect("a standalone mesh");
     let (cache, feed) = (mesh.cache("users").expect("a valid name"), database.clone());
     tokio::spawn(async move { follow(feed, &mesh, "users", false).await });
     sleep(SETTLE).await;

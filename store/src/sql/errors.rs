@@ -4,7 +4,7 @@ use sqlx::error::DatabaseError;
 
 use crate::store::StoreError;
 
-/// What an error means for a retry.
+/// The category of an error, which determines whether and where to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     /// The same call fails until its input, the schema or the configuration changes.

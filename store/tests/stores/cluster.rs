@@ -148,7 +148,7 @@ async fn cluster_fixture_serves_keys_on_every_primary() {
     // These keys hash to one primary each.
     for key in ["b", "c", "a"] {
         let mut primary = cluster.primary_of(key).await;
-        cmd("SET").arg(key).arg(1).exec_async(&mut primary).await.expect("it owns the slot");
+        cmd("SET").arg(key).arg(1).exec_async(&mut primary).await.expect("the node owns the slot");
         assert_eq!(cmd("DBSIZE").query_async(&mut primary).await, Ok(1));
     }
 }

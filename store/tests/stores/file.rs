@@ -19,7 +19,7 @@ async fn len(store: &FileStore, key: &str) -> Option<usize> {
 }
 
 fn assert_refused(folder: &Path) {
-    let error = FileStore::open(folder).expect_err("it holds other data");
+    let error = FileStore::open(folder).expect_err("the directory contains other data");
     assert!(!error.is_transient(), "{error}");
     assert!(error.to_string().contains("is not a Weft file store"), "{error}");
 }
@@ -52,7 +52,7 @@ async fn file_store_recovers_from_a_full_disk() {
     }
     let folder = tempfile::tempdir().expect("a directory");
     limit_file_size(Some(0));
-    assert!(FileStore::open(&folder).expect_err("it cannot be created").is_transient());
+    assert!(FileStore::open(&folder).expect_err("creation fails on a full disk").is_transient());
     limit_file_size(None);
     let store = FileStore::open(&folder).expect("a failed creation can be repeated");
     store.write(&put("kept", 10_000)).await.expect("there is space");
@@ -78,7 +78,11 @@ fn file_store_refuses_a_directory_with_other_files() {
         let folder = tempfile::tempdir().expect("a directory");
         fs::write(folder.path().join(name), "1.2.3").expect("a new file");
         assert_refused(folder.path());
-        assert_eq!(fs::read_dir(&folder).expect("a directory").count(), 1, "it was changed");
+        assert_eq!(
+            fs::read_dir(&folder).expect("a directory").count(),
+            1,
+            "the directory must be unchanged"
+        );
     }
 }
 
@@ -100,7 +104,7 @@ fn file_store_open_errors_are_classified() {
     let folder = tempfile::tempdir().expect("a directory");
     fs::create_dir(folder.path().join("lost+found")).expect("a new directory");
     let _store = FileStore::open(&folder).expect("a new file system counts as empty");
-    assert!(FileStore::open(&folder).expect_err("it is locked").is_transient());
+    assert!(FileStore::open(&folder).expect_err("the directory is locked").is_transient());
     assert!(!FileStore::open(folder.path().join("lock")).expect_err("a file").is_transient());
 }
 

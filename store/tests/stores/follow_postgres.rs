@@ -29,19 +29,20 @@ fn lazy_pool(url: &str) -> PgPool {
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
     let database = Server::start(Kind::Postgres).await;
-    let pool = PgPool::connect(&database.url()).await.expect("it runs");
+    let pool = PgPool::connect(&database.url()).await.expect("the server is running");
     let peers = peers(3).await;
     let followers: Vec<Follower> = peers.iter().map(|peer| peer.follow_postgres(&pool)).collect();
     let change = async |keys: RangeInclusive<usize>| {
-        let [first, last] =
-            [*keys.start(), *keys.end()].map(|key| i32::try_from(key).expect("small"));
+        let [first, last] = [*keys.start(), *keys.end()]
+            .map(|key| i32::try_from(key).expect("the key fits in i32"));
         let notify = "SELECT pg_notify('users', i::text) FROM generate_series($1, $2) AS i";
         let notify = sqlx::query(notify).bind(first).bind(last);
-        notify.execute(&pool).await.expect("it runs");
+        notify.execute(&pool).await.expect("the server is running");
     };
     eventually("all three listen", async || {
         let listen = "SELECT count(*) FROM pg_stat_activity WHERE query ILIKE 'listen%'";
-        sqlx::query_scalar::<_, i64>(listen).fetch_one(&pool).await.expect("it runs") == 3
+        sqlx::query_scalar::<_, i64>(listen).fetch_one(&pool).await.expect("the server is running")
+            == 3
     })
     .await;
 
@@ -55,20 +56,24 @@ async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
     fill(&peers, 1..=CHANGES + 1);
     change(1..=CHANGES).await;
     until_gone(&peers, 1..=CHANGES).await;
-    assert_eq!(issued(&peers).await - before, u64::try_from(CHANGES).expect("it is small"));
+    assert_eq!(
+        issued(&peers).await - before,
+        u64::try_from(CHANGES).expect("the count fits in u64")
+    );
 
     // The publisher exits midway. The standbys know its progress from its third heartbeat on.
     let listen = "SELECT query FROM pg_stat_activity WHERE query ILIKE 'listen%' LIMIT 1";
-    let listen: String = sqlx::query_scalar(listen).fetch_one(&pool).await.expect("it runs");
+    let listen: String =
+        sqlx::query_scalar(listen).fetch_one(&pool).await.expect("the server is running");
     let channel = listen.split('"').find(|name| name.starts_with("weft:")).expect("their channel");
-    let mut heartbeats = PgListener::connect_with(&pool).await.expect("it runs");
-    heartbeats.listen(channel).await.expect("it runs");
+    let mut heartbeats = PgListener::connect_with(&pool).await.expect("the server is running");
+    heartbeats.listen(channel).await.expect("the server is running");
     for _ in 0..3 {
-        heartbeats.recv().await.expect("it runs");
+        heartbeats.recv().await.expect("the server is running");
     }
     fill(&peers, 1..=CHANGES);
     let publisher = (0..3).max_by_key(|&index| peers[index].mesh.metrics().records_issued);
-    let publisher = &followers[publisher.expect("there are three")];
+    let publisher = &followers[publisher.expect("three followers")];
     for part in 0..10 {
         change(part * CHANGES / 10 + 1..=(part + 1) * CHANGES / 10).await;
         if part == 4 {

@@ -86,7 +86,7 @@ impl Subscriber for Log {
         let mut log = self.0.lock().expect("no panic under the lock");
         log.push_str(event.metadata().level().as_str());
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
-            write!(log, " {field}={value:?}").expect("a string grows");
+            write!(log, " {field}={value:?}").expect("writing to a String cannot fail");
         });
         log.push('\n');
     }

@@ -1,4 +1,4 @@
-//! Caches over stores, with the servers that they are made for.
+//! Integration tests of the stores and followers against real database servers.
 
 mod adapters;
 mod cluster;

@@ -17,18 +17,23 @@ const DEADLINE: Duration = Duration::from_secs(90);
 
 /// Each store has one connection, so a test can tell when an abandoned one has closed.
 async fn postgres(url: String) -> SqlStore<PgPool> {
-    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await.expect("it runs");
+    let pool =
+        PgPoolOptions::new().max_connections(1).connect(&url).await.expect("the server is running");
     SqlStore::postgres(pool, "ordered").await.expect("a valid table")
 }
 
 async fn mariadb(url: String) -> SqlStore<MySqlPool> {
-    let pool = MySqlPoolOptions::new().max_connections(1).connect(&url).await.expect("it runs");
+    let pool = MySqlPoolOptions::new()
+        .max_connections(1)
+        .connect(&url)
+        .await
+        .expect("the server is running");
     SqlStore::mysql(pool, "ordered").await.expect("a valid table")
 }
 
 async fn redis(url: String) -> impl Store {
     let client = ::redis::Client::open(url).expect("a valid address");
-    RedisStore::connect(client, "ordered:").await.expect("it runs")
+    RedisStore::connect(client, "ordered:").await.expect("the server is running")
 }
 
 async fn mesh() -> Mesh {
@@ -41,7 +46,7 @@ fn cache(mesh: &Mesh, store: impl Store, queue: usize) -> StoredCache<String> {
 }
 
 async fn value(store: &impl Store, key: &str) -> Option<String> {
-    let rows = store.get_many(&[key.as_bytes()]).await.expect("it runs");
+    let rows = store.get_many(&[key.as_bytes()]).await.expect("the server is running");
     rows[0].as_ref().map(|row| String::from_utf8_lossy(&row.bytes).into_owned())
 }
 
@@ -115,12 +120,12 @@ async fn check_failover<S: Store>(mut old: Server, new: Server, open: impl Async
     proxy.silence();
     old.kill();
     for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
-        assert_eq!(users.put(key, value.into()).await.expect("it is queued"), Saved::Owed);
+        assert_eq!(users.put(key, value.into()).await.expect("the write is queued"), Saved::Owed);
     }
     proxy.redirect(new.port());
     proxy.admit_new();
-    users.put("b", "2".into()).await.expect("it is stored or queued");
-    users.delete("c").await.expect("it is stored or queued");
+    users.put("b", "2".into()).await.expect("the write is stored or queued");
+    users.delete("c").await.expect("the write is stored or queued");
     timeout(DEADLINE, users.wait_for_owed()).await.expect("the queue drains");
     for (key, expected) in [("a", Some("2")), ("b", Some("2")), ("c", None)] {
         assert_eq!(value(&direct, key).await.as_deref(), expected, "{key}");

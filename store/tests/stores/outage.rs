@@ -1,4 +1,4 @@
-//! A database that is killed while two processes' caches write to it.
+//! Kills PostgreSQL under write load, and checks the table and the caches of two peers afterwards.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -14,11 +14,11 @@ use crate::servers::{Kind, Server};
 
 type Builder = StoredBuilder<String, SqlStore<PgPool>, Raw>;
 
-/// Writers at a time, and keys of each.
+/// The number of concurrent writers, and of keys per writer.
 const WRITERS: usize = 8;
 const KEYS: usize = 50;
 
-/// How long the database is away. `WEFT_OUTAGE_S` says otherwise.
+/// Returns the duration of the outage: `WEFT_OUTAGE_S` seconds, or 3 by default.
 fn outage() -> Duration {
     let seconds = std::env::var("WEFT_OUTAGE_S").map(|s| s.parse().expect("a number of seconds"));
     Duration::from_secs(seconds.unwrap_or(3))
@@ -33,7 +33,7 @@ struct Shop {
 }
 
 impl Shop {
-    /// Returns when both caches have what the table has.
+    /// Waits until both caches match `table`.
     async fn agree(&self, table: &HashMap<String, String>) {
         let differ = async || {
             for (key, value) in table {
@@ -50,16 +50,14 @@ impl Shop {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(Duration::from_secs(30), waiting)
-            .await
-            .expect("the caches have what the table has");
+        timeout(Duration::from_secs(30), waiting).await.expect("the caches converge on the table");
     }
 }
 
 async fn open(set_up: impl Fn(Builder) -> Builder) -> Shop {
     let database = Server::start(Kind::Postgres).await;
     let pool = PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(1));
-    let pool = pool.connect(&database.url()).await.expect("it runs");
+    let pool = pool.connect(&database.url()).await.expect("the server is running");
     let any_port = "127.0.0.1:0".parse().expect("an address");
     let one = Mesh::builder("shop").name("one").bind(any_port).start().await.expect("a free port");
     let seed = one.status().addr.to_string();
@@ -70,26 +68,26 @@ async fn open(set_up: impl Fn(Builder) -> Builder) -> Shop {
     }
     let mut caches = Vec::new();
     for mesh in &meshes {
-        let store = SqlStore::postgres(pool.clone(), "users").await.expect("its table");
+        let store = SqlStore::postgres(pool.clone(), "users").await.expect("a valid table");
         let cache = StoredCache::builder(mesh.cache_builder("users"), store, Raw);
         caches.push(set_up(cache).build().expect("a valid cache"));
     }
-    let reader = caches.pop().expect("there are two");
-    let writer = caches.pop().expect("there are two");
+    let reader = caches.pop().expect("two caches");
+    let writer = caches.pop().expect("two caches");
     Shop { database, pool, meshes, writer, reader }
 }
 
-/// What the table has.
+/// Reads all rows of the table.
 async fn table(pool: &PgPool) -> HashMap<String, String> {
     let rows =
         sqlx::query_as("SELECT convert_from(id, 'UTF8'), convert_from(value, 'UTF8') FROM users");
-    rows.fetch_all(pool).await.expect("it runs").into_iter().collect()
+    rows.fetch_all(pool).await.expect("the server is running").into_iter().collect()
 }
 
-/// What became of the writes of a key: the last that succeeded, and those after it that failed.
+/// For each key, the last value that was written successfully and the failed writes after it.
 type Written = HashMap<String, (usize, Vec<usize>)>;
 
-/// Writes rising numbers, until `until`.
+/// Writes increasing numbers until `deadline`.
 async fn write(cache: StoredCache<String>, writer: usize, until: Instant) -> Written {
     let mut written = Written::new();
     for number in 1.. {
@@ -106,7 +104,7 @@ async fn write(cache: StoredCache<String>, writer: usize, until: Instant) -> Wri
     written
 }
 
-/// Kills the database under load, and starts it again. Returns when that was, too.
+/// Kills the database under load and restarts it. Returns the write history and the restart time.
 async fn under_outage(shop: &mut Shop) -> (Written, Instant) {
     let until = Instant::now() + outage() + Duration::from_secs(2);
     let mut writers = JoinSet::new();
@@ -126,7 +124,7 @@ async fn under_outage(shop: &mut Shop) -> (Written, Instant) {
             sleep(Duration::from_millis(50)).await;
         }
     });
-    timeout(Duration::from_secs(30), &mut back).await.expect("the store is asked again");
+    timeout(Duration::from_secs(30), &mut back).await.expect("the breaker closes");
     (written, restarted)
 }
 
@@ -135,14 +133,14 @@ async fn a_strict_write_is_in_the_table_or_nowhere() {
     let mut shop = open(|cache| cache).await;
     let (written, _) = under_outage(&mut shop).await;
     let failures: usize = written.values().map(|(_, failed)| failed.len()).sum();
-    assert!(failures > 0, "the database was down, and no write failed");
+    assert!(failures > 0, "writes must fail during the outage");
     let table = table(&shop.pool).await;
-    // What was cut off in the middle may be in the table after all: nobody can know.
+    // An interrupted write has an unknown outcome, so it may be in the table.
     for (key, (last, failed)) in &written {
         let has: usize = table.get(key).map_or(0, |value| value.parse().expect("a number"));
         assert!(has == *last || failed.contains(&has), "{key} is {has}, not {last}");
     }
-    // And the caches say what the table says, once they have heard of what was in doubt.
+    // The caches converge on the table once the keys in doubt are invalidated.
     shop.agree(&table).await;
     for mesh in shop.meshes {
         mesh.leave().await;
@@ -154,13 +152,13 @@ async fn owed_writes_reach_the_table_when_it_is_back() {
     let mut shop = open(|cache| cache.owed_writes(100_000)).await;
     let (written, restarted) = under_outage(&mut shop).await;
     assert!(written.values().all(|(_, failed)| failed.is_empty()), "a write failed");
-    timeout(Duration::from_secs(30), shop.writer.wait_for_owed()).await.expect("it is back");
-    println!("all owed writes were there {:?} after the database", restarted.elapsed());
+    timeout(Duration::from_secs(30), shop.writer.wait_for_owed()).await.expect("the queue drains");
+    println!("the queue drained {:?} after the restart", restarted.elapsed());
     let table = table(&shop.pool).await;
     for (key, (last, _)) in &written {
         assert_eq!(table.get(key), Some(&last.to_string()), "{key}");
     }
     shop.agree(&table).await;
-    let saved = shop.writer.put("last", "1".to_owned()).await.expect("it runs");
+    let saved = shop.writer.put("last", "1".to_owned()).await.expect("the server is running");
     assert_eq!(saved, Saved::Stored);
 }

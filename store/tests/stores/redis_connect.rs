@@ -64,7 +64,10 @@ async fn redis_sentinel_is_refused_as_a_server_and_followed_as_a_directory() {
     let _sentinel = Sentinel(command.spawn().expect("redis-server is installed"));
     let url = format!("redis://127.0.0.1:{port}");
     let sentinel = Client::open(url.as_str()).expect("a valid URL");
-    eventually("it runs", async || sentinel.get_multiplexed_async_connection().await.is_ok()).await;
+    eventually("the Sentinel starts", async || {
+        sentinel.get_multiplexed_async_connection().await.is_ok()
+    })
+    .await;
 
     let opened = presets::redis::<String>(&unique_cluster(), &url, Raw).await;
     let error = opened.map(drop).expect_err("a Sentinel is refused");

@@ -95,7 +95,7 @@ async fn redis_value_above_the_bulk_limit_is_rejected_permanently() {
     let server = Server::start_with(Kind::Redis, &["--proto-max-bulk-len", "2mb"]).await;
     let store = open(&server.url()).await;
     assert_permanent(store.write(&[put("a", vec![0; 17 << 20])]).await, "proto-max-bulk-len");
-    store.write(&[put("a", vec![0; 2 << 20])]).await.expect("it is within the limit");
+    store.write(&[put("a", vec![0; 2 << 20])]).await.expect("the value is within the limit");
 }
 
 /// Starts two primaries and a proxy to the first.
@@ -127,8 +127,10 @@ async fn redis_failover_reconnects_a_connection_manager() {
 async fn redis_preset_follows_a_failover_when_writing_or_only_reading() {
     let (old, new, proxy) = two_servers().await;
     let (cluster, url) = (unique_cluster(), old.url_at(proxy.port()));
-    let (mesh, writer) = presets::redis::<String>(&cluster, &url, Raw).await.expect("it runs");
-    let (other, reader) = presets::redis::<String>(&cluster, &url, Raw).await.expect("it runs");
+    let (mesh, writer) =
+        presets::redis::<String>(&cluster, &url, Raw).await.expect("the server is running");
+    let (other, reader) =
+        presets::redis::<String>(&cluster, &url, Raw).await.expect("the server is running");
     fail_over(&old, &new, &proxy).await;
     eventually("a put succeeds", async || writer.put("a", "2".to_owned()).await.is_ok()).await;
     eventually("the reader sees the new primary", async || {
@@ -143,7 +145,8 @@ async fn redis_preset_waits_for_a_slow_server_and_replaces_a_silent_connection()
     let server = Server::start(Kind::Redis).await;
     let proxy = Proxy::start(server.port()).await;
     let url = server.url_at(proxy.port());
-    let (mesh, cache) = presets::redis(&unique_cluster(), &url, Raw).await.expect("it runs");
+    let (mesh, cache) =
+        presets::redis(&unique_cluster(), &url, Raw).await.expect("the server is running");
     let put_succeeds = async || cache.put("a", "1".to_owned()).await.is_ok();
     proxy.delay(Duration::from_millis(800));
     eventually("a slow put succeeds", put_succeeds).await;
@@ -157,7 +160,8 @@ async fn redis_preset_waits_for_a_slow_server_and_replaces_a_silent_connection()
 async fn redis_cluster_works_with_a_hash_tag_and_is_refused_without() {
     let cluster = Cluster::start().await;
     let client = ClusterClient::builder(cluster.urls()).response_timeout(DEADLINE).build();
-    let connection = client.expect("valid URLs").get_async_connection().await.expect("it runs");
+    let connection =
+        client.expect("valid URLs").get_async_connection().await.expect("the server is running");
 
     let spread = RedisStore::new(connection.clone(), "app:");
     assert_permanent(spread.write(&[put("a", "1")]).await, "hash tag");

@@ -11,7 +11,7 @@ use sqlx::{Connection as _, MySqlConnection, PgConnection};
 use tempfile::TempDir;
 use weft_test_support::ports;
 
-/// How long a server may take to answer.
+/// How long a server may take to start accepting connections.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// `nobody`, for servers that refuse to run as root.
@@ -43,13 +43,13 @@ impl Server {
         let folder = tempfile::tempdir().expect("a folder for the server's data");
         // PostgreSQL runs as another user, which must be able to reach its directory.
         let open = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(folder.path(), open).expect("our own folder");
+        fs::set_permissions(folder.path(), open).expect("a writable directory");
         let data = folder.path().join("data");
         let mut prepare = match kind {
             Kind::Postgres => {
-                fs::create_dir(&data).expect("our own folder");
+                fs::create_dir(&data).expect("a writable directory");
                 if is_root() {
-                    chown(&data, Some(NOBODY), Some(NOBODY)).expect("root may");
+                    chown(&data, Some(NOBODY), Some(NOBODY)).expect("root can change owners");
                 }
                 let mut initdb = postgres("initdb");
                 initdb.args(["--username=weft", "--auth=trust", "--no-sync", "--encoding=UTF8"]);
@@ -68,14 +68,15 @@ impl Server {
                 install
             }
             Kind::Redis => {
-                fs::create_dir(&data).expect("our own folder");
+                fs::create_dir(&data).expect("a writable directory");
                 Command::new("true")
             }
         };
-        let prepared = prepare.current_dir(folder.path()).output().expect("the program is there");
+        let prepared =
+            prepare.current_dir(folder.path()).output().expect("the program is installed");
         let said = [prepared.stdout, prepared.stderr].concat();
         let said = String::from_utf8_lossy(&said);
-        assert!(prepared.status.success(), "{kind:?} can't be set up: {said}");
+        assert!(prepared.status.success(), "failed to initialize {kind:?}: {said}");
         let port = ports::reserve().port();
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let process = run(kind, &data, port, &arguments);
@@ -104,8 +105,8 @@ impl Server {
 
     /// Kills the server with SIGKILL. Does nothing if it has already been killed.
     pub(crate) fn kill(&mut self) {
-        self.process.kill().expect("our own child");
-        self.process.wait().expect("our own child");
+        self.process.kill().expect("a running child process");
+        self.process.wait().expect("a running child process");
     }
 
     /// Kills the server if it is running, and starts it with the same port and data directory.
@@ -133,20 +134,20 @@ impl Server {
         };
         let answered = tokio::time::timeout(PATIENCE, waiting).await;
         let log = fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-        assert!(answered.is_ok(), "{:?} does not answer: {log}", self.kind);
+        assert!(answered.is_ok(), "{:?} did not start: {log}", self.kind);
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
 fn run(kind: Kind, data: &Path, port: u16, arguments: &[String]) -> Child {
-    let folder = data.parent().expect("it lies in one");
+    let folder = data.parent().expect("the data directory has a parent");
     let mut command = match kind {
         Kind::Postgres => {
             // A killed server leaves its lock file behind.
@@ -172,25 +173,26 @@ fn run(kind: Kind, data: &Path, port: u16, arguments: &[String]) -> Child {
             redis
         }
     };
-    let log = fs::File::create(folder.join("log")).expect("our own folder");
+    let log = fs::File::create(folder.join("log")).expect("a writable directory");
     let log = || Stdio::from(log.try_clone().expect("an open file"));
     command.args(arguments).current_dir(folder);
     command.stdout(log()).stderr(log()).stdin(Stdio::null());
-    command.spawn().expect("the program is there")
+    command.spawn().expect("the program is installed")
 }
 
 fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// MariaDB runs as root only if it is told to.
+/// Lets MariaDB run as root, which it refuses by default.
 fn as_root(command: &mut Command) {
     if is_root() {
         command.arg("--user=root");
     }
 }
 
-/// PostgreSQL refuses to run as root, and Debian installs its programs outside the `PATH`.
+/// Returns a command for a PostgreSQL program. PostgreSQL refuses to run as root, and Debian
+/// installs its programs outside the `PATH`.
 fn postgres(name: &str) -> Command {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let debian = versions.map(|version| version.path().join("bin").join(name));

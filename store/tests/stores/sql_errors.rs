@@ -134,7 +134,7 @@ async fn failover_on_mariadb_replaces_connections_to_the_demoted_primary() {
     }
     let proxy = Proxy::start(old.port()).await;
     let database: MySqlPool = pool(&old.url_at(proxy.port()).replace("root@", "app@"), 4).await;
-    let store = database.open("moved").await.expect("it exists");
+    let store = database.open("moved").await.expect("the table exists");
     fill(&database).await;
     proxy.redirect(new.port());
     roots[0].run("SET GLOBAL read_only = ON").await;
@@ -147,7 +147,8 @@ async fn silent_sql_connection_frees_its_pool_slot() {
     let proxy = Proxy::start(server.port()).await;
     // Without the ping, the silence begins while the store is using the connection.
     let options = PoolOptions::new().max_connections(1).test_before_acquire(false);
-    let database: PgPool = options.connect(&server.url_at(proxy.port())).await.expect("it runs");
+    let database: PgPool =
+        options.connect(&server.url_at(proxy.port())).await.expect("the server is running");
     let store = database.open("silent").await.expect("a new table");
     eventually("the connection is idle", async || database.num_idle() == 1).await;
     proxy.silence_existing();
@@ -203,7 +204,8 @@ async fn sweep_on_a_silent_connection_yields_to_a_write() {
     let server = Server::start(Kind::Postgres).await;
     let proxy = Proxy::start(server.port()).await;
     let options = PoolOptions::new().max_connections(1).test_before_acquire(false);
-    let database: PgPool = options.connect(&server.url_at(proxy.port())).await.expect("it runs");
+    let database: PgPool =
+        options.connect(&server.url_at(proxy.port())).await.expect("the server is running");
     let store = database.open("swept").await.expect("a valid table");
     eventually("the connection is idle", async || database.num_idle() == 1).await;
 
@@ -216,7 +218,7 @@ async fn sweep_on_a_silent_connection_yields_to_a_write() {
     written.expect("the write gets a new connection");
 }
 
-/// Programs written for earlier releases rely on both.
+/// Programs written for earlier releases rely on both the message and the source.
 #[test]
 fn setup_errors_have_their_cause_in_message_and_source() {
     let cause = || std::io::Error::other("the cause");

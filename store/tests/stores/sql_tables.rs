@@ -46,7 +46,7 @@ async fn check_layouts(database: &impl Sql, Types { id, value, codec, expires_at
 
     database.run(&format!("CREATE TABLE released (id {id} PRIMARY KEY, {rest})")).await;
     database.run("INSERT INTO released VALUES ('a', '1', 'raw', NULL)").await;
-    database.open("released").await.expect("it has the released layout");
+    database.open("released").await.expect("the table has the released layout");
     database.run("CREATE VIEW a_view AS SELECT * FROM released").await;
     assert!(database.open("a_view").await.is_err());
 
@@ -54,9 +54,9 @@ async fn check_layouts(database: &impl Sql, Types { id, value, codec, expires_at
     let open = || database.open("Fresh");
     let opened = tokio::join!(open(), open(), open(), open());
     for store in [opened.0, opened.1, opened.2, opened.3] {
-        store.expect("it is created once").write(&[put("a", "1")]).await.expect("a write");
+        store.expect("the table is created once").write(&[put("a", "1")]).await.expect("a write");
     }
-    assert_eq!(get(&open().await.expect("it exists"), "a").await.as_deref(), Some("1"));
+    assert_eq!(get(&open().await.expect("the table exists"), "a").await.as_deref(), Some("1"));
 }
 
 /// Checks that `other.other_columns` is not confused with the foreign table of the same name.
@@ -85,9 +85,9 @@ async fn table_check_on_postgres_opens_only_the_store_layout() {
     database.run("CREATE SCHEMA other").await;
     check_other_schema(&database).await;
 
-    // A table that later shadows the verified one on the search path is left alone.
+    // The store must not touch a table that later shadows the verified one on the search path.
     let single: PgPool = pool(&server.url(), 1).await;
-    let store = single.open("released").await.expect("it has the released layout");
+    let store = single.open("released").await.expect("the table has the released layout");
     single.run("ALTER TABLE other.released ADD expires_at bigint").await;
     single.run("INSERT INTO other.released VALUES (1, 1); SET search_path = other, public").await;
     store.sweep().await.expect("a sweep");
@@ -97,7 +97,7 @@ async fn table_check_on_postgres_opens_only_the_store_layout() {
     database.run("CREATE ROLE app LOGIN").await;
     database.run("GRANT SELECT, INSERT, UPDATE, DELETE ON released TO app").await;
     let limited: PgPool = pool(&server.url().replace("weft@", "app@"), 1).await;
-    check_usable(limited.open("released").await.expect("it needs no CREATE privilege")).await;
+    check_usable(limited.open("released").await.expect("opening needs no CREATE privilege")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +117,7 @@ async fn table_on_mariadb_opens_without_the_create_privilege() {
     database.run("CREATE USER app@'127.0.0.1'").await;
     database.run("GRANT SELECT, INSERT, UPDATE, DELETE ON sessions TO app@'127.0.0.1'").await;
     let limited: MySqlPool = pool(&server.url().replace("root@", "app@"), 1).await;
-    check_usable(limited.open("sessions").await.expect("it needs no CREATE privilege")).await;
+    check_usable(limited.open("sessions").await.expect("opening needs no CREATE privilege")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,7 +39,8 @@ async fn memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn files() {
     let folder = tempfile::tempdir().expect("a folder");
-    check(async |name| FileStore::open(folder.path().join(name)).expect("our own folder")).await;
+    check(async |name| FileStore::open(folder.path().join(name)).expect("a writable directory"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,21 +59,22 @@ async fn redis_without_scripting() {
 async fn check_redis(url: &str) {
     let client = redis::Client::open(url).expect("a valid address");
     let config = ConnectionManagerConfig::new().set_response_timeout(Some(DEADLINE));
-    let connection = ConnectionManager::new_with_config(client, config).await.expect("it runs");
+    let connection =
+        ConnectionManager::new_with_config(client, config).await.expect("the server is running");
     check(async |name| RedisStore::new(connection.clone(), format!("{name}[*]:"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres() {
     let server = Server::start(Kind::Postgres).await;
-    let pool = PgPool::connect(&server.url()).await.expect("it runs");
+    let pool = PgPool::connect(&server.url()).await.expect("the server is running");
     check(async |name| SqlStore::postgres(pool.clone(), &name).await.expect("a new table")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb() {
     let server = Server::start(Kind::MariaDb).await;
-    let pool = MySqlPool::connect(&server.url()).await.expect("it runs");
+    let pool = MySqlPool::connect(&server.url()).await.expect("the server is running");
     check(async |name| SqlStore::mysql(pool.clone(), &name).await.expect("a new table")).await;
 }
 
@@ -81,6 +83,6 @@ async fn sqlite() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = SqliteConnectOptions::new().filename(folder.path().join("values"));
     let options = options.create_if_missing(true).journal_mode(SqliteJournalMode::Wal);
-    let pool = SqlitePool::connect_with(options).await.expect("our own file");
+    let pool = SqlitePool::connect_with(options).await.expect("a writable file");
     check(async |name| SqlStore::sqlite(pool.clone(), &name).await.expect("a new table")).await;
 }

@@ -27,7 +27,7 @@ fn certificate() -> (TempDir, String, String) {
     let output = openssl.output().expect("openssl is installed");
     assert!(output.status.success(), "{output:?}");
     // Under root, PostgreSQL runs as `nobody` and must own the key.
-    set_permissions(directory.path(), Permissions::from_mode(0o755)).expect("our own directory");
+    set_permissions(directory.path(), Permissions::from_mode(0o755)).expect("a writable directory");
     if rustix::process::geteuid().is_root() {
         chown(&key, Some(65_534), None).expect("root can change owners");
     }

@@ -12,9 +12,9 @@ use crate::{SaveError, Saved, StoreError};
 async fn breaker_failing_puts_block_neither_reads_nor_deletes() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 0);
-    users.put("k", "old".into()).await.expect("it is up");
+    users.put("k", "old".into()).await.expect("the store is available");
     for _ in 0..5 {
-        users.put("k", "busy".into()).await.expect_err("it is full");
+        users.put("k", "busy".into()).await.expect_err("the store is busy");
     }
     assert!(figure(&mesh, "weft_store_down") > 0.5);
     assert_eq!(users.fetch("k").await.expect("reads work").as_deref(), Some("old"));
@@ -28,10 +28,13 @@ async fn breaker_failing_puts_block_neither_reads_nor_deletes() {
 async fn breaker_stays_closed_while_one_queued_write_keeps_failing() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 10);
-    assert_eq!(users.put("k", "busy".into()).await.expect("it is queued"), Saved::Owed);
+    assert_eq!(users.put("k", "busy".into()).await.expect("the write is queued"), Saved::Owed);
     for _ in 0..100 {
         sleep(Duration::from_millis(1_010)).await;
-        assert_eq!(users.put("other", "1".into()).await.expect("it is up"), Saved::Stored);
+        assert_eq!(
+            users.put("other", "1".into()).await.expect("the store is available"),
+            Saved::Stored
+        );
     }
     assert!(figure(&mesh, "weft_store_owed_lost_total") < 0.5, "a transient error loses nothing");
 }
@@ -53,12 +56,12 @@ async fn permanent_error_discards_only_its_queued_write() {
     store.state().is_down = true;
     for number in 0..300 {
         let value = if number == 7 { "bad" } else { "good" };
-        users.put(format!("{number}"), value.into()).await.expect("it is queued");
+        users.put(format!("{number}"), value.into()).await.expect("the write is queued");
     }
     store.state().is_down = false;
     drain(&users).await;
     for number in 0..300 {
-        let value = users.fetch(format!("{number}")).await.expect("it is up");
+        let value = users.fetch(format!("{number}")).await.expect("the store is available");
         assert_eq!(value.as_deref(), (number != 7).then_some("good"));
     }
     assert!((figure(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
@@ -80,7 +83,7 @@ async fn replay_gives_a_slow_write_more_time() {
     store.state().fences_writes = true;
     store.state().write_latency = Duration::from_secs(20);
     let users = store.cache(&mesh, "users", 10);
-    assert_eq!(users.put("k", "1".into()).await.expect("it is queued"), Saved::Owed);
+    assert_eq!(users.put("k", "1".into()).await.expect("the write is queued"), Saved::Owed);
     drain(&users).await;
     assert_eq!(store.value("k").await.as_deref(), Some("1"));
 }
@@ -89,9 +92,9 @@ async fn replay_gives_a_slow_write_more_time() {
 async fn warm_up_limit_holds_when_a_page_is_longer() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let values = (0..100).map(|number| (format!("{number}"), Some("x".to_owned())));
-    store.cache(&mesh, "writer", 0).put_many(values).await.expect("it is up");
+    store.cache(&mesh, "writer", 0).put_many(values).await.expect("the store is available");
     let users = store.cache(&mesh, "users", 0);
-    let warmed_up = users.warm_up().limit(10).run().await.expect("it is up");
+    let warmed_up = users.warm_up().limit(10).run().await.expect("the store is available");
     assert_eq!((warmed_up.read, users.len()), (10, 10));
 }
 
@@ -100,12 +103,20 @@ async fn large_values_are_read_in_small_pages() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 0);
     for number in 0..20 {
-        users.put(format!("{number}"), "x".repeat(1_000_000)).await.expect("it is up");
+        users
+            .put(format!("{number}"), "x".repeat(1_000_000))
+            .await
+            .expect("the store is available");
     }
     let mut pages = Vec::new();
-    users.warm_up().progress(|so_far| pages.push(so_far.read)).run().await.expect("it is up");
+    users
+        .warm_up()
+        .progress(|so_far| pages.push(so_far.read))
+        .run()
+        .await
+        .expect("the store is available");
     assert_eq!(pages, [4, 8, 12, 16, 20]);
-    assert_eq!(users.compare().run().await.expect("it is up").entries, 20);
+    assert_eq!(users.compare().run().await.expect("the store is available").entries, 20);
     assert!(store.state().largest_read <= 4 << 20);
 }
 
@@ -117,9 +128,9 @@ async fn memory_store_limit_counts_only_live_values() {
     let users = users.build().expect("a valid cache");
     let is_transient = async |len| match users.put("b", "x".repeat(len)).await {
         Err(SaveError::Store(error)) => error.is_transient(),
-        other => panic!("it must not fit: {other:?}"),
+        other => panic!("expected the store to be full: {other:?}"),
     };
-    users.put_for("a", "x".repeat(90), Duration::from_secs(5)).await.expect("it fits");
+    users.put_for("a", "x".repeat(90), Duration::from_secs(5)).await.expect("the value fits");
     assert!(is_transient(90).await && !is_transient(100).await);
     sleep(Duration::from_secs(6)).await;
     users.put("b", "x".repeat(90)).await.expect("the first value has expired");

@@ -19,19 +19,19 @@ use crate::{MemoryStore, WarmedUp};
 
 type Cache = StoredCache<String>;
 
-/// Long enough for anything, on any machine.
+/// The timeout for expected events, long enough for a slow machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A store of which a test decides how it fares.
+/// An in-memory store with fault injection, for tests that run in real time.
 #[derive(Default)]
 struct Shaky {
     values: MemoryStore,
     is_down: AtomicBool,
     calls: AtomicUsize,
-    /// Writes answer too late, and are done when this is notified.
+    /// Whether writes block until `unblock` is notified.
     is_late: AtomicBool,
     late: Notify,
-    /// What somebody does as soon as a scan has read.
+    /// A hook that runs once, after a scan has read its page.
     after_scan: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
@@ -44,12 +44,15 @@ impl Shaky {
     async fn set(&self, key: &str, value: Option<&str>) {
         let value =
             value.map(|value| Stored { bytes: value.into(), codec: "raw".into(), ttl: None });
-        self.values.write(&[Change { key: key.into(), value }]).await.expect("it has room");
+        self.values
+            .write(&[Change { key: key.into(), value }])
+            .await
+            .expect("the store has capacity");
     }
 
     async fn has(&self, key: &str) -> Option<String> {
-        let rows = self.values.get_many(&[key.as_bytes()]).await.expect("it answers");
-        rows[0].as_ref().map(|row| String::from_utf8(row.bytes.clone()).expect("a text"))
+        let rows = self.values.get_many(&[key.as_bytes()]).await.expect("the store responds");
+        rows[0].as_ref().map(|row| String::from_utf8(row.bytes.clone()).expect("valid UTF-8"))
     }
 }
 
@@ -86,7 +89,7 @@ impl Store for Handle {
     ) -> Result<Page, StoreError> {
         self.0.call()?;
         let page = self.0.values.scan(prefix, from, limit).await;
-        let then = self.0.after_scan.lock().expect("nobody panicked").take();
+        let then = self.0.after_scan.lock().expect("the lock is not poisoned").take();
         if let Some(then) = then {
             then();
         }
@@ -97,7 +100,7 @@ impl Store for Handle {
 async fn open(
     set_up: impl FnOnce(StoredBuilder<String, Handle, Raw>) -> StoredBuilder<String, Handle, Raw>,
 ) -> (Mesh, Arc<Shaky>, Cache) {
-    let mesh = Mesh::standalone("shop").start().await.expect("a mesh of one");
+    let mesh = Mesh::standalone("shop").start().await.expect("a standalone mesh");
     let store = Handle::default();
     let builder = StoredCache::builder(mesh.cache_builder("users"), store.clone(), Raw);
     let cache = set_up(builder).build().expect("a valid cache");
@@ -110,12 +113,13 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
+    timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 fn figure(mesh: &Mesh, name: &str) -> f64 {
     let families = mesh.metrics().families();
-    let family = families.iter().find(|family| family.name == name).expect("it is shown");
+    let family =
+        families.iter().find(|family| family.name == name).expect("the metric is exported");
     family.samples[0].1
 }
 
@@ -134,26 +138,35 @@ async fn the_document_lists_each_figure() {
 #[tokio::test]
 async fn what_is_written_is_in_the_store_and_here() {
     let (_mesh, store, users) = open(|cache| cache).await;
-    assert_eq!(users.put("ann", "Ann".into()).await.expect("it runs"), Saved::Stored);
+    assert_eq!(
+        users.put("ann", "Ann".into()).await.expect("the operation succeeds"),
+        Saved::Stored
+    );
     assert_eq!(store.has("ann").await.as_deref(), Some("Ann"));
     let calls = store.calls.load(SeqCst);
-    assert_eq!(users.fetch("ann").await.expect("it is here").as_deref(), Some("Ann"));
+    assert_eq!(
+        users.fetch("ann").await.expect("the value is available locally").as_deref(),
+        Some("Ann")
+    );
     assert_eq!(store.calls.load(SeqCst), calls);
-    users.delete("ann").await.expect("it runs");
-    assert_eq!((store.has("ann").await, users.fetch("ann").await.expect("it runs")), (None, None));
+    users.delete("ann").await.expect("the operation succeeds");
+    assert_eq!(
+        (store.has("ann").await, users.fetch("ann").await.expect("the operation succeeds")),
+        (None, None)
+    );
 }
 
 #[tokio::test]
 async fn a_write_of_many_is_one_call() {
     let (_mesh, store, users) = open(|cache| cache).await;
-    users.put("k0", "old".into()).await.expect("it runs");
+    users.put("k0", "old".into()).await.expect("the operation succeeds");
     let calls = store.calls.load(SeqCst);
     let many = (0..100).map(|i| (format!("k{i}"), (i > 0).then(|| format!("{i}"))));
-    users.put_many(many).await.expect("it runs");
+    users.put_many(many).await.expect("the operation succeeds");
     assert_eq!(store.calls.load(SeqCst), calls + 1);
     assert_eq!((users.get("k0"), users.get("k99")), (Some(None), Some(Some("99".into()))));
     assert_eq!(users.fetch_many(["k0", "k1"]).await.len(), 2);
-    assert_eq!(store.calls.load(SeqCst), calls + 1, "all of it is cached");
+    assert_eq!(store.calls.load(SeqCst), calls + 1, "all values are cached");
 }
 
 #[tokio::test]
@@ -170,35 +183,35 @@ async fn what_is_missing_is_read_in_one_call() {
 #[tokio::test]
 async fn a_write_that_fails_is_seen_by_nobody() {
     let (_mesh, store, users) = open(|cache| cache).await;
-    users.put("ann", "old".into()).await.expect("it runs");
+    users.put("ann", "old".into()).await.expect("the operation succeeds");
     let refused = users.put("ann", "bad".into()).await;
     assert!(matches!(refused, Err(SaveError::Store(StoreError::Permanent(_)))), "{refused:?}");
-    assert_eq!(users.get("ann"), None, "it was invalidated");
-    assert_eq!(users.fetch("ann").await.expect("it answers").as_deref(), Some("old"));
+    assert_eq!(users.get("ann"), None, "the key is invalidated");
+    assert_eq!(users.fetch("ann").await.expect("the store responds").as_deref(), Some("old"));
     store.is_down.store(true, SeqCst);
     let failed = users.put("ann", "new".into()).await;
     assert!(matches!(failed, Err(SaveError::Store(StoreError::Transient(_)))), "{failed:?}");
     store.is_down.store(false, SeqCst);
-    until("the store is asked again", async || users.fetch("ann").await.is_ok()).await;
-    assert_eq!(users.fetch("ann").await.expect("it answers").as_deref(), Some("old"));
+    until("the breaker closes", async || users.fetch("ann").await.is_ok()).await;
+    assert_eq!(users.fetch("ann").await.expect("the store responds").as_deref(), Some("old"));
 }
 
 #[tokio::test]
 async fn what_the_store_does_after_its_writer_gave_up_is_seen_too() {
     let (_mesh, store, users) = open(|cache| cache.timeout(Duration::from_millis(500))).await;
-    users.put("ann", "old".into()).await.expect("it runs");
+    users.put("ann", "old".into()).await.expect("the operation succeeds");
     store.is_late.store(true, SeqCst);
-    users.put("ann", "new".into()).await.expect_err("it took too long");
-    // Somebody caches what the store has.
-    until("the store answers", async || users.fetch("ann").await.is_ok()).await;
+    users.put("ann", "new".into()).await.expect_err("the write times out");
+    // Cache the old value while the write is still in flight.
+    until("the store responds", async || users.fetch("ann").await.is_ok()).await;
     assert_eq!(users.get("ann"), Some(Some("old".into())));
     tokio::select! {
         biased;
-        () = users.wait_for_owed() => panic!("a write is under way"),
+        () = users.wait_for_owed() => panic!("a write is still in flight"),
         () = tokio::task::yield_now() => {}
     }
     store.late.notify_waiters();
-    until("all see what it did", async || {
+    until("the late write is visible", async || {
         users.fetch("ann").await.is_ok_and(|ann| ann.as_deref() == Some("new"))
     })
     .await;
@@ -207,24 +220,30 @@ async fn what_the_store_does_after_its_writer_gave_up_is_seen_too() {
 #[tokio::test]
 async fn writes_that_are_owed_arrive_the_newest_of_each_key() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(100)).await;
-    users.put("ann", "0".into()).await.expect("it runs");
+    users.put("ann", "0".into()).await.expect("the operation succeeds");
     store.is_down.store(true, SeqCst);
     for i in 1..=5 {
-        assert_eq!(users.put("ann", format!("{i}")).await.expect("it is owed"), Saved::Owed);
+        assert_eq!(
+            users.put("ann", format!("{i}")).await.expect("the write is queued"),
+            Saved::Owed
+        );
     }
-    users.delete("bob").await.expect("it is owed");
-    users.put_for("eve", "Eve".into(), Duration::from_secs(60)).await.expect("it is owed");
-    // Also when it is not cached any more.
-    users.invalidate_all().await.expect("it runs");
-    assert_eq!(users.fetch("ann").await.expect("it is here").as_deref(), Some("5"));
-    assert_eq!(users.fetch("bob").await.expect("it is here"), None);
+    users.delete("bob").await.expect("the write is queued");
+    users.put_for("eve", "Eve".into(), Duration::from_secs(60)).await.expect("the write is queued");
+    // Queued values stay readable after they leave the cache.
+    users.invalidate_all().await.expect("the operation succeeds");
+    assert_eq!(
+        users.fetch("ann").await.expect("the value is available locally").as_deref(),
+        Some("5")
+    );
+    assert_eq!(users.fetch("bob").await.expect("the value is available locally"), None);
     assert!((figure(&mesh, "weft_store_owed") - 3.0).abs() < 0.1);
     store.is_down.store(false, SeqCst);
-    timeout(PATIENCE, users.wait_for_owed()).await.expect("it answers again");
+    timeout(PATIENCE, users.wait_for_owed()).await.expect("the queue drains");
     assert_eq!(store.has("ann").await.as_deref(), Some("5"));
     assert_eq!(store.has("eve").await.as_deref(), Some("Eve"));
     assert!(figure(&mesh, "weft_store_owed") < 0.1);
-    until("it is written directly", async || {
+    until("writes bypass the queue", async || {
         users.put("ann", "6".into()).await.is_ok_and(|saved| saved == Saved::Stored)
     })
     .await;
@@ -234,10 +253,10 @@ async fn writes_that_are_owed_arrive_the_newest_of_each_key() {
 async fn while_a_change_is_owed_no_later_one_goes_ahead_of_it() {
     let (_mesh, store, users) = open(|cache| cache.owed_writes(100)).await;
     store.is_down.store(true, SeqCst);
-    assert_eq!(users.put("ann", "1".into()).await.expect("it is owed"), Saved::Owed);
+    assert_eq!(users.put("ann", "1".into()).await.expect("the write is queued"), Saved::Owed);
     store.is_down.store(false, SeqCst);
-    assert_eq!(users.put("ann", "2".into()).await.expect("it is owed"), Saved::Owed);
-    timeout(PATIENCE, users.wait_for_owed()).await.expect("it answers again");
+    assert_eq!(users.put("ann", "2".into()).await.expect("the write is queued"), Saved::Owed);
+    timeout(PATIENCE, users.wait_for_owed()).await.expect("the queue drains");
     assert_eq!(store.has("ann").await.as_deref(), Some("2"));
 }
 
@@ -247,13 +266,13 @@ async fn what_can_t_be_owed_is_given_up_and_counted() {
     store.set("a", Some("old")).await;
     store.is_down.store(true, SeqCst);
     for key in ["a", "b", "c"] {
-        users.put(key, "new".into()).await.expect("it is owed");
+        users.put(key, "new".into()).await.expect("the write is queued");
     }
     until("the oldest is invalidated", async || users.get("a").is_none()).await;
     assert!((figure(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
     store.is_down.store(false, SeqCst);
-    timeout(PATIENCE, users.wait_for_owed()).await.expect("it answers again");
-    assert_eq!(users.fetch("a").await.expect("it answers").as_deref(), Some("old"));
+    timeout(PATIENCE, users.wait_for_owed()).await.expect("the queue drains");
+    assert_eq!(users.fetch("a").await.expect("the store responds").as_deref(), Some("old"));
     assert_eq!(store.has("c").await.as_deref(), Some("new"));
 }
 
@@ -261,15 +280,15 @@ async fn what_can_t_be_owed_is_given_up_and_counted() {
 async fn one_owed_write_that_is_refused_holds_up_no_other() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(1_000)).await;
     store.is_down.store(true, SeqCst);
-    users.put("a", "busy".into()).await.expect("it is owed");
+    users.put("a", "busy".into()).await.expect("the write is queued");
     for i in 0..300 {
-        users.put(format!("{i}"), "good".into()).await.expect("it is owed");
+        users.put(format!("{i}"), "good".into()).await.expect("the write is queued");
     }
     store.is_down.store(false, SeqCst);
-    until("the others are there", async || figure(&mesh, "weft_store_owed") < 1.1).await;
+    until("the other writes are replayed", async || figure(&mesh, "weft_store_owed") < 1.1).await;
     assert_eq!(store.has("299").await.as_deref(), Some("good"));
-    // It stays queued, and reads see it.
-    assert_eq!(users.fetch("a").await.expect("it is owed").as_deref(), Some("busy"));
+    // The failing write stays queued, and reads see it.
+    assert_eq!(users.fetch("a").await.expect("the write is queued").as_deref(), Some("busy"));
     let found = users.fetch_many(["a", "299"]).await;
     assert!(found.iter().all(Result::is_ok), "{found:?}");
 }
@@ -279,22 +298,22 @@ async fn a_store_that_makes_no_change_at_all_is_waited_for() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(10)).await;
     store.is_down.store(true, SeqCst);
     for key in ["a", "b"] {
-        users.put(key, "busy".into()).await.expect("it is owed");
+        users.put(key, "busy".into()).await.expect("the write is queued");
     }
     store.is_down.store(false, SeqCst);
-    // No time passes: the clock jumps.
+    // The clock is paused, so this takes no real time.
     sleep(Duration::from_secs(300)).await;
-    assert!((figure(&mesh, "weft_store_owed") - 2.0).abs() < 0.1, "they are given up");
+    assert!((figure(&mesh, "weft_store_owed") - 2.0).abs() < 0.1, "both writes stay queued");
 }
 
 #[tokio::test]
 async fn what_can_never_be_owed_fails_with_the_store() {
     let (_mesh, store, users) = open(|cache| cache.owed_writes(2)).await;
     store.is_down.store(true, SeqCst);
-    users.put("a", "1".into()).await.expect("it is owed");
+    users.put("a", "1".into()).await.expect("the write is queued");
     let many = ["x", "y", "z"].map(|key| (key, Some("1".to_owned())));
-    users.put_many(many).await.expect_err("they are more than may be owed");
-    assert_eq!(users.fetch("a").await.expect("it is owed still").as_deref(), Some("1"));
+    users.put_many(many).await.expect_err("the write exceeds the queue limit");
+    assert_eq!(users.fetch("a").await.expect("the write is still queued").as_deref(), Some("1"));
 }
 
 #[tokio::test]
@@ -302,32 +321,32 @@ async fn what_is_owed_is_paid_after_the_last_handle_and_after_the_mesh() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(1_000)).await;
     store.is_down.store(true, SeqCst);
     for i in 0..300 {
-        users.put(format!("{i}"), "x".into()).await.expect("it is owed");
+        users.put(format!("{i}"), "x".into()).await.expect("the write is queued");
     }
     mesh.leave().await;
     drop((mesh, users));
     store.is_down.store(false, SeqCst);
-    until("the last is there", async || store.has("299").await.is_some()).await;
+    until("the last write is stored", async || store.has("299").await.is_some()).await;
 }
 
 #[tokio::test]
 async fn a_store_that_is_down_is_left_alone() {
     let (mesh, store, users) = open(|cache| cache).await;
     store.is_down.store(true, SeqCst);
-    until("it counts as down", async || {
+    until("the breaker opens", async || {
         let _ = users.fetch("ann").await;
         figure(&mesh, "weft_store_down") > 0.5
     })
     .await;
     let calls = store.calls.load(SeqCst);
     for i in 0..1_000 {
-        users.fetch(format!("{i}")).await.expect_err("it is down");
+        users.fetch(format!("{i}")).await.expect_err("the store is down");
     }
-    // Each second one tries, on a machine that may be slow.
+    // The breaker admits one probe per second; the bound allows for a slow machine.
     let more = store.calls.load(SeqCst) - calls;
-    assert!(more < 100, "{more} calls of a store that is down");
+    assert!(more < 100, "{more} calls passed the open breaker");
     store.is_down.store(false, SeqCst);
-    until("it is asked again", async || users.fetch("ann").await.is_ok()).await;
+    until("the breaker closes", async || users.fetch("ann").await.is_ok()).await;
     assert!(figure(&mesh, "weft_store_down") < 0.5);
 }
 
@@ -344,8 +363,8 @@ async fn a_call_that_fails_once_is_made_again() {
             store.is_down.store(false, SeqCst);
         })
     };
-    assert_eq!(users.fetch("ann").await.expect("the second try"), None);
-    back.await.expect("it ends");
+    assert_eq!(users.fetch("ann").await.expect("the retry succeeds"), None);
+    back.await.expect("the task does not panic");
 }
 
 #[tokio::test]
@@ -355,9 +374,9 @@ async fn what_another_codec_wrote_is_not_there_and_counted() {
     let broken = Stored { bytes: vec![0xFF], codec: "raw".into(), ttl: None };
     let changes = [("ann", value), ("bob", broken)];
     let changes = changes.map(|(key, value)| Change { key: key.into(), value: Some(value) });
-    store.values.write(&changes).await.expect("it has room");
-    assert_eq!(users.fetch("ann").await.expect("it answers"), None);
-    assert_eq!(users.fetch("bob").await.expect("it answers"), None);
+    store.values.write(&changes).await.expect("the store has capacity");
+    assert_eq!(users.fetch("ann").await.expect("the store responds"), None);
+    assert_eq!(users.fetch("bob").await.expect("the store responds"), None);
     assert!((figure(&mesh, "weft_store_unreadable_total") - 2.0).abs() < 0.1);
 }
 
@@ -365,20 +384,23 @@ async fn what_another_codec_wrote_is_not_there_and_counted() {
 async fn a_value_has_its_tags_and_its_end_wherever_it_comes_from() {
     let (_mesh, store, users) = open(|cache| cache.tags(|name| vec![name[..1].to_owned()])).await;
     store.set("ann", Some("A1")).await;
-    users.put("abe", "A2".into()).await.expect("it runs");
-    users.put_for("eve", "E".into(), Duration::from_millis(50)).await.expect("it runs");
+    users.put("abe", "A2".into()).await.expect("the operation succeeds");
+    users
+        .put_for("eve", "E".into(), Duration::from_millis(50))
+        .await
+        .expect("the operation succeeds");
     let ttl = Some(Duration::from_millis(200));
     let value = Stored { bytes: b"D".to_vec(), codec: "raw".into(), ttl };
     let dan = Change { key: b"dan".to_vec(), value: Some(value) };
-    store.values.write(&[dan]).await.expect("it has room");
-    assert_eq!(users.fetch("dan").await.expect("it answers").as_deref(), Some("D"));
-    users.fetch("ann").await.expect("it answers");
-    users.invalidate_tag("A").await.expect("it runs");
+    store.values.write(&[dan]).await.expect("the store has capacity");
+    assert_eq!(users.fetch("dan").await.expect("the store responds").as_deref(), Some("D"));
+    users.fetch("ann").await.expect("the store responds");
+    users.invalidate_tag("A").await.expect("the operation succeeds");
     assert_eq!((users.get("ann"), users.get("abe")), (None, None));
-    until("its time is over", async || users.get("eve").is_none()).await;
-    until("as the store says", async || users.get("dan").is_none()).await;
-    until("there, too", async || store.has("eve").await.is_none()).await;
-    assert_eq!(users.fetch("eve").await.expect("it answers"), None);
+    until("the written value expires", async || users.get("eve").is_none()).await;
+    until("the loaded value expires", async || users.get("dan").is_none()).await;
+    until("the value expires in the store", async || store.has("eve").await.is_none()).await;
+    assert_eq!(users.fetch("eve").await.expect("the store responds"), None);
 }
 
 #[tokio::test]
@@ -390,13 +412,13 @@ async fn after_a_warm_up_all_is_here() {
     store.set("other", Some("x")).await;
     let mut steps = Vec::new();
     let warm_up = users.warm_up().prefix("user:").progress(|so_far| steps.push(so_far.read));
-    let WarmedUp { read, cached, .. } = warm_up.run().await.expect("it answers");
+    let WarmedUp { read, cached, .. } = warm_up.run().await.expect("the store responds");
     assert_eq!((read, cached, users.len()), (2_500, 2_500, 2_500));
     assert_eq!(steps, [1_000, 2_000, 2_500]);
     let calls = store.calls.load(SeqCst);
-    users.fetch("user:7").await.expect("it is here");
+    users.fetch("user:7").await.expect("the value is available locally");
     assert_eq!(store.calls.load(SeqCst), calls);
-    assert_eq!(users.warm_up().limit(10).run().await.expect("it answers").read, 10);
+    assert_eq!(users.warm_up().limit(10).run().await.expect("the store responds").read, 10);
 }
 
 #[tokio::test]
@@ -405,9 +427,10 @@ async fn what_is_invalidated_during_a_warm_up_is_not_cached_as_it_was() {
     store.set("ann", Some("old")).await;
     store.set("bob", Some("Bob")).await;
     let others = users.clone();
-    *store.after_scan.lock().expect("nobody panicked") =
-        Some(Box::new(move || others.invalidate("ann").blocking().expect("it runs")));
-    let warmed_up = users.warm_up().run().await.expect("it answers");
+    *store.after_scan.lock().expect("the lock is not poisoned") = Some(Box::new(move || {
+        others.invalidate("ann").blocking().expect("the operation succeeds")
+    }));
+    let warmed_up = users.warm_up().run().await.expect("the store responds");
     assert_eq!((warmed_up.read, warmed_up.cached), (2, 1));
     assert_eq!((users.get("ann"), users.get("bob")), (None, Some(Some("Bob".into()))));
 }
@@ -416,10 +439,10 @@ async fn what_is_invalidated_during_a_warm_up_is_not_cached_as_it_was() {
 async fn a_comparison_finds_what_was_changed_behind_its_back() {
     let (mesh, store, users) = open(|cache| cache).await;
     for i in 0..300 {
-        users.put(format!("{i}"), "old".into()).await.expect("it runs");
+        users.put(format!("{i}"), "old".into()).await.expect("the operation succeeds");
     }
     for i in 300..310 {
-        assert_eq!(users.fetch(format!("{i}")).await.expect("it answers"), None);
+        assert_eq!(users.fetch(format!("{i}")).await.expect("the store responds"), None);
     }
     for i in 0..50 {
         store.set(&format!("{i}"), Some("new")).await;
@@ -431,50 +454,53 @@ async fn a_comparison_finds_what_was_changed_behind_its_back() {
         let created = key == b"305" && difference == Difference::Created;
         count.fetch_add(if created { 1_000 } else { 1 }, SeqCst);
     });
-    let compared = compare.heal().run().await.expect("it answers");
+    let compared = compare.heal().run().await.expect("the store responds");
     assert_eq!((compared.entries, compared.differences), (310, 101));
     assert_eq!(count.into_inner(), 1_100);
     assert!((figure(&mesh, "weft_store_deleted_total") - 50.0).abs() < 0.1);
-    assert_eq!(users.fetch("7").await.expect("it answers").as_deref(), Some("new"));
-    assert_eq!(users.fetch("107").await.expect("it answers"), None);
-    let again = users.compare().per_second(1_000_000).run().await.expect("it answers");
+    assert_eq!(users.fetch("7").await.expect("the store responds").as_deref(), Some("new"));
+    assert_eq!(users.fetch("107").await.expect("the store responds"), None);
+    let again = users.compare().per_second(1_000_000).run().await.expect("the store responds");
     assert_eq!(again.differences, 0);
 }
 
 #[tokio::test]
 async fn a_write_under_way_is_no_difference() {
     let (_mesh, store, users) = open(|cache| cache).await;
-    users.put("ann", "old".into()).await.expect("it runs");
-    let write = users.begin_write("ann").await.expect("it runs");
+    users.put("ann", "old".into()).await.expect("the operation succeeds");
+    let write = users.begin_write("ann").await.expect("the operation succeeds");
     store.set("ann", Some("new")).await;
     let calls = store.calls.load(SeqCst);
     let compare = users.compare().run();
     let end = async {
-        // It has seen the difference.
+        // Wait until the check has read the differing value.
         while store.calls.load(SeqCst) == calls {
             tokio::task::yield_now().await;
         }
-        // As long as a write may take.
+        // Finish the write within the grace period.
         sleep(Duration::from_millis(200)).await;
         write.insert(Some("new".into()));
     };
     let (compared, ()) = tokio::join!(compare, end);
-    assert_eq!(compared.expect("it answers").differences, 0);
+    assert_eq!(compared.expect("the store responds").differences, 0);
 }
 
 #[tokio::test]
 async fn a_comparison_can_be_a_task_of_its_own() {
     let (_mesh, _store, users) = open(|cache| cache).await;
     let task = tokio::spawn(async move { users.compare().on_difference(|_, _| {}).run().await });
-    assert_eq!(task.await.expect("it ends").expect("it answers").entries, 0);
+    assert_eq!(
+        task.await.expect("the task does not panic").expect("the store responds").entries,
+        0
+    );
 }
 
 #[tokio::test]
 async fn what_counts_as_the_same_is_the_caller_s_to_say() {
     let (_mesh, store, users) = open(|cache| cache).await;
-    users.put("ann", "Ann".into()).await.expect("it runs");
+    users.put("ann", "Ann".into()).await.expect("the operation succeeds");
     store.set("ann", Some("ANN")).await;
     let same = users.compare_by(|one, other| one.eq_ignore_ascii_case(other));
-    assert_eq!(same.run().await.expect("it answers").differences, 0);
-    assert_eq!(users.compare().run().await.expect("it answers").differences, 1);
+    assert_eq!(same.run().await.expect("the store responds").differences, 0);
+    assert_eq!(users.compare().run().await.expect("the store responds").differences, 1);
 }

@@ -23,7 +23,7 @@ async fn overtake<T>(store: &Faulty, later: impl Future<Output = T>) -> T {
 async fn assert_final(store: &Faulty, cache: &Cache, expected: Option<&str>) {
     drain(cache).await;
     assert_eq!(store.value("k").await.as_deref(), expected);
-    assert_eq!(cache.fetch("k").await.expect("it is up").as_deref(), expected);
+    assert_eq!(cache.fetch("k").await.expect("the store is available").as_deref(), expected);
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,9 +53,9 @@ async fn order_abandoned_write_precedes_every_kind_of_later_write() {
 async fn order_hung_write_blocks_only_writes_of_its_key() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 0);
-    users.put("k", "held".into()).await.expect_err("it times out");
+    users.put("k", "held".into()).await.expect_err("the write times out");
     for _ in 0..10 {
-        let error = users.put("k", "new".into()).await.expect_err("it must not overtake");
+        let error = users.put("k", "new".into()).await.expect_err("the write must not overtake");
         assert!(error.to_string().contains("still pending"), "{error}");
     }
     users.put("other", "1".into()).await.expect("another key");
@@ -69,7 +69,7 @@ async fn order_hung_write_is_cancelled_if_the_store_fences() {
     let (mesh, store) = (mesh().await, Faulty::default());
     store.state().fences_writes = true;
     let users = store.cache(&mesh, "users", 0);
-    users.put("k", "held".into()).await.expect_err("it times out");
+    users.put("k", "held".into()).await.expect_err("the write times out");
     assert_eq!(users.put("k", "new".into()).await.expect("the key is free"), Saved::Stored);
     store.release();
     assert_final(&store, &users, Some("new")).await;
@@ -82,8 +82,8 @@ async fn order_write_that_fails_last_does_not_replace_a_newer_queued_one() {
     // Three attempts take longer than the second write waits for its turn.
     store.state().write_latency = 3 * SECOND / 2;
     let (first, second) = tokio::join!(users.put("k", "busy".into()), users.put("k", "new".into()));
-    assert_eq!(first.expect("it is queued"), Saved::Owed);
-    second.expect("it is queued");
+    assert_eq!(first.expect("the write is queued"), Saved::Owed);
+    second.expect("the write is queued");
     assert_final(&store, &users, Some("new")).await;
 }
 
@@ -92,12 +92,12 @@ async fn order_hung_replay_is_not_overtaken_and_blocks_no_other_key() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 10);
     store.state().is_down = true;
-    users.put("k", "held".into()).await.expect("it is queued");
+    users.put("k", "held".into()).await.expect("the write is queued");
     store.state().is_down = false;
     sleep(5 * SECOND).await;
-    users.put("k", "new".into()).await.expect("it is queued");
+    users.put("k", "new".into()).await.expect("the write is queued");
     store.state().is_down = true;
-    users.put("other", "1".into()).await.expect("it is queued");
+    users.put("other", "1".into()).await.expect("the write is queued");
     store.state().is_down = false;
     sleep(200 * SECOND).await;
     assert_eq!(store.value("other").await.as_deref(), Some("1"));
@@ -109,11 +109,11 @@ async fn order_hung_replay_is_not_overtaken_and_blocks_no_other_key() {
 async fn order_evicted_write_in_flight_is_not_overtaken() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 1);
-    users.put("k", "held".into()).await.expect("it is queued");
+    users.put("k", "held".into()).await.expect("the write is queued");
     store.state().is_down = true;
-    users.put("other", "1".into()).await.expect("it evicts the first write");
+    users.put("other", "1".into()).await.expect("the write evicts the first one");
     store.state().is_down = false;
-    overtake(&store, users.put("k", "new".into())).await.expect("it is stored or queued");
+    overtake(&store, users.put("k", "new".into())).await.expect("the write is stored or queued");
     assert_final(&store, &users, Some("new")).await;
 }
 
@@ -122,12 +122,12 @@ async fn order_rebuilt_cache_waits_for_its_predecessors_queue() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let old = store.cache(&mesh, "users", 10);
     store.state().is_down = true;
-    old.put("k", "old".into()).await.expect("it is queued");
+    old.put("k", "old".into()).await.expect("the write is queued");
     sleep(SECOND / 2).await;
     drop(old);
     store.state().is_down = false;
     let users = store.cache(&mesh, "users", 10);
-    users.put("k", "new".into()).await.expect("it is stored or queued");
+    users.put("k", "new".into()).await.expect("the write is stored or queued");
     assert_final(&store, &users, Some("new")).await;
 }
 
@@ -136,7 +136,7 @@ async fn order_is_shared_by_caches_of_one_scope_only() {
     let (mesh, store) = (mesh().await, Faulty::default());
     store.state().scope = Some("order test".into());
     let [users, admins] = ["users", "admins"].map(|name| store.cache(&mesh, name, 0));
-    users.put("k", "held".into()).await.expect_err("it times out");
+    users.put("k", "held".into()).await.expect_err("the write times out");
     let unrelated = Faulty::default().cache(&mesh, "orders", 0);
     unrelated.put("k", "1".into()).await.expect("another store");
     overtake(&store, admins.put("k", "new".into())).await.expect("the earlier write ends");
@@ -163,8 +163,8 @@ async fn doubt_is_invalidated_after_the_store_has_settled() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 0);
     store.state().delayed = Some(change("k", "busy"));
-    users.put("k", "busy".into()).await.expect_err("its outcome is unknown");
+    users.put("k", "busy".into()).await.expect_err("the write fails transiently");
     sleep(5 * SECOND).await;
-    assert_eq!(users.fetch("k").await.expect("it is up"), None);
+    assert_eq!(users.fetch("k").await.expect("the store is available"), None);
     assert_final(&store, &users, Some("busy")).await;
 }

@@ -29,7 +29,7 @@ enum Bug {
     ElectionBeforeSubscription,
     /// An invalidation counts as shared without an acknowledgement.
     AssumeShared,
-    /// A follower forgets the catch-up that it owes after its buffer overflows.
+    /// A follower skips the catch-up invalidation after its buffer overflows.
     IgnoreOverflow,
 }
 
