@@ -216,7 +216,7 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         }
         Format::Json => {
             let json = serde_json::to_string(&Report { answer, namespaces });
-            json.expect("invariant: our own types serialise") + "invariant: the report serialises"
+            json.expect("invariant: the report serialises") + "\n"
         }
     };
     output::put_as(args.client.output, &text)?;
