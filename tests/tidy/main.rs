@@ -13,7 +13,6 @@ mod layers;
 mod self_test;
 mod source;
 
-use std::path::Path;
 use std::sync::LazyLock;
 
 use conventions::Ban;
@@ -229,8 +228,7 @@ const BANS: &[Ban] = &[
     },
 ];
 
-static SOURCES: LazyLock<Vec<Source>> =
-    LazyLock::new(|| source::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), ALL));
+static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| source::read(ALL));
 
 #[track_caller]
 fn assert_none(violations: impl IntoIterator<Item = String>) {
@@ -240,7 +238,7 @@ fn assert_none(violations: impl IntoIterator<Item = String>) {
 
 #[track_caller]
 fn assert_layered(root: &str, order: &[Layer]) {
-    let graph = Graph::new(&SOURCES, root);
+    let graph = Graph::new(&source::read(&[root]), root);
     assert!(!graph.edges.is_empty(), "no imports found under {root}");
     assert_none([layers::check_order(&graph, order), layers::check_cycles(&graph)].concat());
 }
@@ -272,7 +270,7 @@ fn store_is_layered() {
 
 #[test]
 fn tools_have_no_import_cycles() {
-    let graphs = ["sim/src", "bench/src"].map(|root| Graph::new(&SOURCES, root));
+    let graphs = ["sim/src", "bench/src"].map(|root| Graph::new(&source::read(&[root]), root));
     assert_none(graphs.iter().flat_map(layers::check_cycles));
 }
 

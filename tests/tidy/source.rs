@@ -47,18 +47,20 @@ pub(crate) struct Definition {
     pub(crate) is_module: bool,
 }
 
-/// Reads and parses every Rust file under `directories`, which are relative to `root`.
-pub(crate) fn read(root: &Path, directories: &[&str]) -> Vec<Source> {
+/// Reads and parses every Rust file under `directories`, relative to the repository root.
+pub(crate) fn read(directories: &[&str]) -> Vec<Source> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut pending: Vec<String> = directories.iter().map(ToString::to_string).collect();
     let mut files = Vec::new();
     while let Some(path) = pending.pop() {
         let absolute = root.join(&path);
         if absolute.is_dir() && !path.ends_with("/target") {
-            for entry in fs::read_dir(absolute).unwrap() {
-                pending.push(format!("{path}/{}", entry.unwrap().file_name().to_string_lossy()));
+            for entry in fs::read_dir(absolute).expect("a readable directory") {
+                let name = entry.expect("a readable directory").file_name();
+                pending.push(format!("{path}/{}", name.display()));
             }
         } else if path.ends_with(".rs") {
-            files.push((path, fs::read_to_string(absolute).unwrap()));
+            files.push((path, fs::read_to_string(absolute).expect("a readable file")));
         }
     }
     files.sort();
@@ -86,10 +88,11 @@ pub(crate) fn parse(files: &[(impl AsRef<str>, impl AsRef<str>)]) -> Vec<Source>
 
 impl Source {
     fn parse(path: &str, text: &str) -> Self {
-        let file = syn::parse_file(text)
+        let tokens: TokenStream = text.parse().unwrap_or_else(|error| panic!("{path}: {error}"));
+        let file: syn::File = syn::parse2(tokens.clone())
             .unwrap_or_else(|error| panic!("{path}:{}: {error}", error.span().start().line));
         let mut source = Self { path: path.into(), text: text.into(), ..Self::default() };
-        source.scan_tokens(text.parse().unwrap());
+        source.scan_tokens(tokens);
         AllowFinder(&mut source.inner_allows).visit_file(&file);
         if !is_test_only(&file.attrs) {
             Collector { source: &mut source, scope: Vec::new(), in_block: false }.visit_file(&file);
@@ -100,7 +103,7 @@ impl Source {
     /// Returns the directory of the file's submodules: `src/a` for `src/a.rs` and `src/a/mod.rs`.
     pub(crate) fn module(&self) -> &str {
         let suffixes = ["/mod.rs", "/lib.rs", "/main.rs", ".rs"];
-        suffixes.iter().find_map(|suffix| self.path.strip_suffix(suffix)).unwrap()
+        suffixes.iter().find_map(|suffix| self.path.strip_suffix(suffix)).expect("a Rust file")
     }
 
     /// Returns whether the file belongs to `directory`, or to the module of that name.
